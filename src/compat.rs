@@ -257,7 +257,8 @@ pub mod config {
     pub use quorate_config::{
         DatabaseUrl, DifferenceKind, GenesisDefaults as Completion, IncompleteTarget, POLICY_EXAMPLE,
         PolicyDiff, PolicyDiffEntry as Difference, PolicyFile, REPLICA_EXAMPLE, ReplaySpeed as Speed,
-        ReplicaConfig, ReplicaFlags, SpeedError, ValidatedFile as Checked, check_file, policy_text, scaled,
+        ReplicaConfig, ReplicaFlags, SpeedError, ValidatedFile as Checked, check_file, policy_text,
+        scale_genesis as scaled,
     };
     pub use quorate_runtime::config_file::{ConfigError, FilePosition as Place, parse_span};
     pub mod draft {
@@ -357,7 +358,7 @@ pub(crate) mod consensus {
             LinkInbox as Inbox, LinkSender, LinkStatus, LinksConfig, LinksError, LinksStatus,
             MAX_ENDING_BYTES, MAX_FRAME_BYTES, OUTGOING_BYTES, OUTGOING_FRAMES, PastEpochs as Past,
             PeerLinks as Links, ProbeError as AskError, ProcessId as Process, SILENCE, SendError,
-            SendPriority as Class, ask_how_it_ended,
+            SendPriority as Class, fetch_epoch_end_proof as fetch_epoch_end_proof,
         };
     }
 }
@@ -393,14 +394,15 @@ pub mod execute {
             DecisionInputs as Situation, DocumentRefusal, Equivocation, Freshness,
             HeadHighWaterMark as HeadMark, HeadRefusal, IdleReason as Idle, PlanAttempt as Attempt,
             PlanProgress as Progress, ReadBackResult as Settlement, ReceiptDetails as Account, StateError,
-            TrustConfig as Trust, admit_head, check_high_water_mark as keeps_mark, judge, newest_head,
-            verify_head,
+            TrustConfig as Trust, admit_head, check_high_water_mark as keeps_mark, decide_next_step as judge,
+            newest_head, verify_head,
         };
     }
     pub mod feed {
         pub use quorate_execute::feed::{
             AGENT_HEADER, BUNDLE_BYTES_KEPT, Feed, HEADS_HEADER, MAX_BUNDLES as BUNDLES_KEPT,
-            PLANS_KEPT_PER_TARGET, PLANS_PER_ANSWER, RestoredDocuments as Recalled, TARGET_HEADER,
+            MAX_PLANS_PER_RESPONSE as PLANS_PER_ANSWER, PLANS_KEPT_PER_TARGET, RestoredDocuments as Recalled,
+            TARGET_HEADER,
         };
     }
     pub mod offline {
@@ -489,13 +491,14 @@ pub mod knowledge {
     pub mod evidence {
         pub use quorate_knowledge::evidence::{
             EVIDENCE_TYPE, EvidenceClaim, EvidenceError, EvidenceKind, MAX_EVIDENCE_DOCUMENT_BYTES,
-            MAX_PROOFS, StatementSlot as Slot, VerifiedEvidence, false_signature, is_entitled, is_known_to,
+            MAX_PROOFS, StatementSlot as Slot, VerifiedEvidence, first_invalid_signature as false_signature,
+            is_proposer_entitled as is_entitled, is_supported_by_rules as is_known_to,
         };
     }
     pub mod expression {
         pub use quorate_documents::policy::expression::{
             Comparison, Expression, ExpressionError, ExpressionStep as Step, MAX_INPUTS, MAX_STEPS,
-            MAX_TEXT_BYTES, StepValue as Value, Truth, ValueRange as Range, is_name,
+            MAX_TEXT_BYTES, StepValue as Value, Truth, ValueRange as Range, is_valid_series_name as is_name,
         };
     }
     pub mod finding {
@@ -509,8 +512,9 @@ pub mod knowledge {
             MAX_BOUND_KEYS, MAX_COUNTER_JUMP, MAX_KEYS_EVER_BOUND, MAX_REPORT_BODY_BYTES,
             NewestOperatorRequest as Newest, OperatorState as Operations, PlanApprovals as Consent,
             PolicyAdoption as Adoption, PolicySignature, PolicySignatures, Proof, ProvenOffence as Proven,
-            ReplicatedState as State, RestoreError, Stop, TargetControls as Permit, check_ordered,
-            is_standby, judge_root, owners_needed, wanted_digest,
+            ReplicatedState as State, RestoreError, Stop, TargetControls as Permit,
+            check_root_may_be_ordered as check_ordered, is_standby, owners_needed,
+            requested_change_digest as wanted_digest, verify_next_root as judge_root,
         };
         pub mod conduct {
             pub use quorate_knowledge::fold::{ConductState as Conduct, is_standby};
@@ -523,8 +527,9 @@ pub mod knowledge {
             MAX_OPERATORS, MAX_PLANS_PER_HOUR, MAX_POLICIES, MAX_POLICIES_BYTES, MAX_POLICY_NAME_BYTES,
             MAX_RETRIED_TASKS as MOST_RETRIES, MAX_SEEN_SERIES, MAX_SOURCES, MAX_TARGETS, MAX_UNIT_BYTES,
             MAX_WITNESSES, PLAN_HISTORY_RETENTION as REMEMBERED, Parameters, Template, check_capacity,
-            check_detection, check_fallback, check_kind, check_labels, check_over, check_witness,
-            policies_digest, referenced_policy as asked_policy, some_names,
+            check_detection, check_fallback, check_kind, check_labels, check_over_period as check_over,
+            check_witness, format_truncated_names as some_names, policies_digest,
+            referenced_policy as asked_policy,
         };
     }
     pub mod head {
@@ -567,8 +572,8 @@ pub mod knowledge {
                 ForEach, IfWorse, Indicator, OwnersApproval, Policy, PolicyAction as Action,
                 PolicyControls as Controls, PolicyMode as Mode, Selector, SeriesAggregation as Combine,
                 Statistic, SuccessCriterion as Judged, Target, TargetKind, TargetLabels as Labels,
-                ThresholdSide as Side, TunableDetector as Tunable, instance_name, matches, notice_name,
-                split_instance_name,
+                ThresholdSide as Side, TunableDetector as Tunable, instance_name, matches,
+                notification_name as notice_name, split_instance_name,
             },
         };
     }
@@ -617,10 +622,10 @@ pub mod knowledge {
         pub use quorate_knowledge::StoreFailureKind as StoreTrouble;
         #[cfg(feature = "service")]
         pub use quorate_store::{
-            AHEAD_DAYS, AppliedBlock, AppliedHeight, ApplyError, ApplyOutcome, BlockHeader, ConnectError,
-            CorruptRow, LogGap, NewestDocuments, RecordHeadError, StatementError, StorageBudget as Budget,
-            StoreCheckpoint as StoreBase, StoreIdentity, StoreReadError as ReadError, StoreWriter as Writer,
-            SweepOutcome as Swept, connect_options,
+            AppliedBlock, AppliedHeight, ApplyError, ApplyOutcome, BlockHeader, ConnectError, CorruptRow,
+            LogGap, NewestDocuments, PRECREATED_DAYS as AHEAD_DAYS, RecordHeadError, StatementError,
+            StorageBudget as Budget, StoreCheckpoint as StoreBase, StoreIdentity,
+            StoreReadError as ReadError, StoreWriter as Writer, SweepOutcome as Swept, connect_options,
         };
     }
     pub mod target_list {
@@ -652,7 +657,7 @@ pub mod monitor {
         PartitionLimits as ShareLimits, RefusalCounts as Refused, RefusalExample as Example,
         RefusalExamples as Examples, RefusalReason as Reason, RefusedBySource, SAMPLES_PER_STREAM,
         SERIES_IDLE, SampleValue as Measure, SourceCounts, Temporality, UnixNanos, UnseenSources as Unseen,
-        UnselectedSeries, WindowResult as Closed, names_a_process,
+        UnselectedSeries, WindowResult as Closed, is_process_attribute as names_a_process,
     };
     pub mod body {
         #[cfg(feature = "service")]
@@ -713,7 +718,7 @@ pub mod monitor {
     }
     #[cfg(feature = "service")]
     pub mod totals {
-        pub use quorate_ingest::totals::{LEAD, RecordingTotals as Totals, totals};
+        pub use quorate_ingest::totals::{MAX_START_LEAD_TIME as LEAD, RecordingTotals as Totals, totals};
     }
 }
 
@@ -722,8 +727,8 @@ pub mod plan {
         BundleError, ChangeLimit as Limit, CheckContext as Facts, EvidenceBundle, HoldReason as Hold,
         MAX_BUNDLE_BYTES, MAX_CONSECUTIVE_FAILURES as MOST_FAILURES, PlanViolation as Violation,
         PlanningReport, PlanningResult as Planned, PolicyDecision as Decision, PolicyReport, Precedence,
-        QuietReason as Quiet, ShadowReason as Shadow, WitnessError as Unwitnessed, check, check_with, plan,
-        witnessed,
+        QuietReason as Quiet, ShadowReason as Shadow, WitnessError as Unwitnessed, check, check_with,
+        check_witness_independence as witnessed, plan,
     };
 }
 

@@ -47,7 +47,7 @@ struct ReplayPlant {
 impl ReplayPlant {
     fn from_csv(text: &str, repetitions: usize) -> Self {
         let mut lines = text.lines().map(|line| line.split(',').skip(1));
-        let columns = lines.next().expect("a header").map(column).collect();
+        let columns = lines.next().expect("a header").map(parse_column_header).collect();
         let value = |field: &str| (!field.is_empty()).then(|| field.parse().expect("a number"));
         Self {
             columns,
@@ -87,11 +87,11 @@ fn generated_latency() -> ReplayPlant {
         vec![Some(f64::from(micros) / 1_000.0)]
     };
     let rows = (0..4_000).map(row).collect();
-    ReplayPlant { columns: vec![column("gauge request.latency")], rows, next: 0, repetitions: 1 }
+    ReplayPlant { columns: vec![parse_column_header("gauge request.latency")], rows, next: 0, repetitions: 1 }
 }
 
 /// Parses a column header: the kind, the name and an optional attribute.
-fn column(header: &str) -> PlantSample {
+fn parse_column_header(header: &str) -> PlantSample {
     let mut words = header.split(' ');
     let kind = match words.next() {
         Some("counter") => PlantSampleKind::Counter,
@@ -263,7 +263,7 @@ impl BacktestLog {
 
 /// Runs a backtest and compares it with its transcript. Returns the totals of plans and findings, and the
 /// digest.
-fn check(
+fn check_backtest(
     name: &str,
     rules: Rules,
     genesis: Genesis,
@@ -308,7 +308,7 @@ fn a_recorded_incident_leads_to_the_same_bytes_on_every_machine() {
     ];
     for (rules, expected) in pinned {
         let (totals, digest) =
-            check("airflow", rules, airflow_genesis(), ReplayPlant::from_csv(AIRFLOW, 12), 4);
+            check_backtest("airflow", rules, airflow_genesis(), ReplayPlant::from_csv(AIRFLOW, 12), 4);
         assert_eq!(totals, "18 plans; 48 absence, 271 burn-rate, 264 threshold", "{rules}");
         assert_eq!(digest, expected, "{rules}");
     }
@@ -322,7 +322,7 @@ fn learning_detectors_lead_to_the_same_bytes_on_every_machine() {
         (Rules::Three, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "856192791f25c55165c03bd"),
     ];
     for (rules, totals, digest) in pinned {
-        let found = check("latency", rules, latency_genesis(), generated_latency(), 1);
+        let found = check_backtest("latency", rules, latency_genesis(), generated_latency(), 1);
         assert_eq!(found, (totals.to_owned(), digest.to_owned()), "{rules}");
     }
 }

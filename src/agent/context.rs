@@ -86,7 +86,7 @@ pub(crate) struct ShardView {
 impl ShardView {
     /// Returns whether the shard's roster (its targets with their owners and agent keys) is confirmed to
     /// match the latest head.
-    pub(crate) fn is_confirmed(&self) -> bool {
+    pub(crate) fn is_roster_confirmed(&self) -> bool {
         match self.head.as_ref().and_then(|head| head.document().roster) {
             Some(digest) => self.roster.digest == Some(digest),
             None => self.roster.is_current,
@@ -187,7 +187,7 @@ impl AgentContext {
         }
     }
 
-    pub(crate) fn trust(&self, view: &AgentView, target: &TargetId, shard: Shard) -> TrustConfig {
+    pub(crate) fn trust_config(&self, view: &AgentView, target: &TargetId, shard: Shard) -> TrustConfig {
         let (stale_after, clock_tolerance) = (self.stale_after(view), self.clock_tolerance);
         TrustConfig { roots: view.roots.clone(), target: target.clone(), shard, stale_after, clock_tolerance }
     }
@@ -221,7 +221,7 @@ impl AgentContext {
         for (replica, ResponseFault { kind, why }) in &round.faults {
             attacks += u64::from(kind.is_sign_of_attack());
             let count =
-                self.fault_counts.lock().unwrap_or_else(PoisonError::into_inner).count(replica, *kind);
+                self.fault_counts.lock().unwrap_or_else(PoisonError::into_inner).record_fault(replica, *kind);
             if let Some(count) = count {
                 let (replica, why) = (replica.to_string(), why.clone());
                 self.emit(None, AgentEvent::ReplicaFault { replica, kind: *kind, count, why }).await?;

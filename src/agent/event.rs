@@ -217,7 +217,7 @@ impl fmt::Display for AgentEvent {
                 write!(
                     f,
                     "agent of {target}: polling {replicas} replicas, of which {needed} must respond \
-                         before the agent acts"
+                     before the agent acts"
                 )
             }
             Self::Serving { targets, others, unmatched } => {
@@ -243,11 +243,11 @@ impl fmt::Display for AgentEvent {
                 f.write_str(")")
             }
             Self::Applied { seq, before, state } => {
-                write!(f, "applied plan {seq}: {} -> {}", before, state)
+                write!(f, "applied plan {seq}: {before} -> {state}")
             }
-            Self::ReadBack { seq: _, state } => write!(f, "read back {}", state),
+            Self::ReadBack { seq: _, state } => write!(f, "read back {state}"),
             Self::AlreadyThere { seq, state } => {
-                write!(f, "plan {seq} changes nothing: the target's state is already {}", state)
+                write!(f, "plan {seq} changes nothing: the target's state is already {state}")
             }
             Self::PlanRefused { seq, why } => write!(f, "refused plan {seq}: {}", describe_refusal(*why)),
             Self::TakenBack { seq, why, state } => {
@@ -255,7 +255,7 @@ impl fmt::Display for AgentEvent {
                     RollbackReason::Stale => "heads are stale",
                     RollbackReason::LandedElsewhere => "the target ended up in an unexpected state",
                 };
-                write!(f, "rolled back plan {seq} because {why}: the target's state is now {}", state)
+                write!(f, "rolled back plan {seq} because {why}: the target's state is now {state}")
             }
             Self::Moved { seq, before, state } => {
                 write!(f, "someone else has changed the target since plan {seq}: {before} -> {state}")

@@ -45,7 +45,7 @@ pub enum ResponseFaultKind {
 }
 
 impl ResponseFaultKind {
-    pub(crate) const fn of_certificate(error: &CertificateError) -> Self {
+    pub(crate) const fn from_certificate_error(error: &CertificateError) -> Self {
         match error {
             CertificateError::Envelope(_) | CertificateError::Body(_) => Self::Uncertified,
             CertificateError::WrongCluster { .. } | CertificateError::WrongEpoch { .. } => Self::Foreign,
@@ -100,7 +100,7 @@ impl ResponseFault {
         Self { kind, why: sanitize(&why.to_string()) }
     }
 
-    pub(crate) fn of_http(error: &HttpError) -> Self {
+    pub(crate) fn from_http_error(error: &HttpError) -> Self {
         let kind = match error {
             HttpError::Address(_)
             | HttpError::TokenInClear(_)
@@ -122,7 +122,7 @@ impl ResponseFaultCounts {
     /// Counts one fault. Returns the new count if it should be logged, which is at 1, 2, 4, 8 and so on. A
     /// replica whose every response is faulty then cannot flood the log, and the log still shows its count
     /// within a factor of two.
-    pub(crate) fn count(&mut self, replica: &Arc<str>, kind: ResponseFaultKind) -> Option<u64> {
+    pub(crate) fn record_fault(&mut self, replica: &Arc<str>, kind: ResponseFaultKind) -> Option<u64> {
         let count = self.0.entry((Arc::clone(replica), kind)).or_default();
         *count = count.saturating_add(1);
         Some(*count).filter(|count| count.is_power_of_two())
@@ -147,10 +147,11 @@ mod tests {
     #[test]
     fn counts_are_reported_at_powers_of_two_per_replica_and_kind() {
         let (mut tally, a, b) = (ResponseFaultCounts::default(), Arc::from("a"), Arc::from("b"));
-        let reported: Vec<u64> = (0..10).filter_map(|_| tally.count(&a, ResponseFaultKind::Slow)).collect();
+        let reported: Vec<u64> =
+            (0..10).filter_map(|_| tally.record_fault(&a, ResponseFaultKind::Slow)).collect();
         assert_eq!(reported, [1, 2, 4, 8]);
-        assert_eq!(tally.count(&a, ResponseFaultKind::Status), Some(1));
-        assert_eq!(tally.count(&b, ResponseFaultKind::Slow), Some(1));
+        assert_eq!(tally.record_fault(&a, ResponseFaultKind::Status), Some(1));
+        assert_eq!(tally.record_fault(&b, ResponseFaultKind::Slow), Some(1));
     }
 
     #[test]

@@ -133,7 +133,7 @@ impl FleetAgent {
 
     /// Returns a handle for reading the agent's status while it runs.
     #[must_use]
-    pub fn insight(&self) -> AgentStatusHandle {
+    pub fn status_handle(&self) -> AgentStatusHandle {
         self.follower.context().status.clone()
     }
 
@@ -149,5 +149,14 @@ impl FleetAgent {
     ) -> Result<(), AgentError> {
         let mut assignment = WorkerAssignment::new(Arc::clone(self.follower.context()), targets)?;
         Box::pin(supervise(self.follower, |ended| assignment.update(ended), stop)).await
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl FleetAgent {
+    #[must_use]
+    pub fn insight(&self) -> AgentStatusHandle {
+        self.status_handle()
     }
 }

@@ -109,7 +109,7 @@ impl HeadFollower {
             tokio::time::sleep_until(until).await;
         }
         let began = Instant::now();
-        let has_news = self.pull().await?;
+        let has_news = self.poll_new_heads().await?;
         self.next_round_at = (!has_news).then_some(began + MIN_POLL_INTERVAL);
         self.context.view.send_modify(|_| {});
         Ok(())
@@ -140,7 +140,7 @@ impl HeadFollower {
     }
 
     /// Polls the replicas for new heads, and returns whether anything changed.
-    async fn pull(&mut self) -> Result<bool, AgentError> {
+    async fn poll_new_heads(&mut self) -> Result<bool, AgentError> {
         let (common, question) = (Arc::clone(&self.context), Arc::new(self.build_request()));
         let (wanted, mut signs) = (&self.subscription, RejectedHeadSignals::default());
         let round = common.replicas.poll_heads(
@@ -155,9 +155,11 @@ impl HeadFollower {
                     signals: &mut signs,
                 };
                 match wanted {
-                    HeadSubscription::Target { target, shard, is_guess } => {
-                        answer.validate_for_target(&common.trust(&view, target, *shard), *is_guess, envelopes)
-                    }
+                    HeadSubscription::Target { target, shard, is_guess } => answer.validate_for_target(
+                        &common.trust_config(&view, target, *shard),
+                        *is_guess,
+                        envelopes,
+                    ),
                     HeadSubscription::Search(_) | HeadSubscription::All => {
                         answer.validate_for_all_shards(envelopes)
                     }
@@ -197,7 +199,7 @@ impl HeadFollower {
         };
         let has_news = !newest.is_empty();
         for head in newest.into_iter().flatten() {
-            let mark = Arc::new(HeadHighWaterMark::of(&head));
+            let mark = Arc::new(HeadHighWaterMark::from_head(&head));
             if self.context.scope == AgentScope::Many {
                 self.context.paths.save_head(&mark)?;
             }
@@ -241,7 +243,7 @@ impl HeadFollower {
         let newest = self.state_dir.roots().newest();
         let next = newest.committee().epoch().next();
         let verified = |envelope: &[u8]| {
-            VerifiedRoot::following(newest.as_predecessor(), envelope)
+            VerifiedRoot::verify_successor(newest.as_predecessor(), envelope)
                 .ok()
                 .map(|root| root.committee().root())
         };
@@ -272,11 +274,12 @@ impl HeadFollower {
 /// Records the shard of each target in the head. Call it before the head replaces the shard's previous head.
 /// Returns whether the shard's set of targets changed.
 fn update_target_shards(view: &mut AgentView, head: &Head, scope: AgentScope) -> bool {
-    fn names(head: &Head) -> impl Iterator<Item = &TargetId> {
+    fn listed_targets(head: &Head) -> impl Iterator<Item = &TargetId> {
         head.targets.iter().map(|entry| &entry.target)
     }
     let newest = |shard: &Shard| Some(view.shards.get(shard)?.head.as_ref()?.document());
-    let has_other_targets = newest(&head.shard).is_none_or(|before| !names(before).eq(names(head)));
+    let has_other_targets =
+        newest(&head.shard).is_none_or(|before| !listed_targets(before).eq(listed_targets(head)));
     // AGENT-12: a removed target may return in another shard, whose head can arrive first.
     let belongs_here = |target: &&TargetId| match view.target_shards.get(*target) {
         None => true,
@@ -286,11 +289,12 @@ fn update_target_shards(view: &mut AgentView, head: &Head, scope: AgentScope) ->
                     .is_none_or(|other| other.time < head.time || entry_of(other, target).is_none())
         }
     };
-    let added: Vec<_> = names(head).filter(belongs_here).map(|target| (target.clone(), head.shard)).collect();
+    let added: Vec<_> =
+        listed_targets(head).filter(belongs_here).map(|target| (target.clone(), head.shard)).collect();
     view.revision += u64::from(has_other_targets || !added.is_empty());
     view.target_shards.extend(added);
     if has_other_targets && scope == AgentScope::Many {
-        let named: BTreeSet<&TargetId> = names(head).collect();
+        let named: BTreeSet<&TargetId> = listed_targets(head).collect();
         view.target_shards.retain(|target, shard| *shard != head.shard || named.contains(target));
     }
     has_other_targets
@@ -307,7 +311,7 @@ struct HeadResponseValidator<'a> {
 }
 
 impl HeadResponseValidator<'_> {
-    fn mark(&self, shard: Shard) -> Option<&HeadHighWaterMark> {
+    fn high_water_mark(&self, shard: Shard) -> Option<&HeadHighWaterMark> {
         self.view.shards.get(&shard).map(|known| &*known.mark)
     }
 
@@ -327,7 +331,7 @@ impl HeadResponseValidator<'_> {
                 ));
             }
         };
-        let mark = self.mark(trust.shard);
+        let mark = self.high_water_mark(trust.shard);
         let admitted = admit_head(trust, mark, &envelope).or_else(|refusal| {
             // AGENT-12: an earlier head of this shard listed the target, so it has been removed.
             let is_removed = matches!(refusal, HeadRefusal::NotNamed(_)) && mark.is_some();
@@ -338,7 +342,7 @@ impl HeadResponseValidator<'_> {
             }
         });
         let got = match admitted {
-            Ok(head) if head.document().number > self.current_request.after(trust.shard) => {
+            Ok(head) if head.document().number > self.current_request.known_head_number(trust.shard) => {
                 return HeadAdmission::Admitted(vec![head]);
             }
             Ok(head) => head.document().number,
@@ -349,7 +353,7 @@ impl HeadResponseValidator<'_> {
             }
             Err(refusal) => return self.refuse(refusal),
         };
-        let asked = self.original_request.after(trust.shard);
+        let asked = self.original_request.known_head_number(trust.shard);
         if got > asked { HeadAdmission::NoNews } else { outdated_head(got, asked) }
     }
 
@@ -372,14 +376,14 @@ impl HeadResponseValidator<'_> {
             if !self.original_request.shards.contains(shard) {
                 break;
             }
-            match check_high_water_mark(self.mark(shard), head) {
-                Ok(head) if number > self.current_request.after(shard) => news.push(head),
+            match check_high_water_mark(self.high_water_mark(shard), head) {
+                Ok(head) if number > self.current_request.known_head_number(shard) => news.push(head),
                 Ok(_) | Err(HeadRefusal::GoneBack { .. }) => {}
                 Err(refusal) => return self.refuse(refusal),
             }
             // An equal number is not a fault, because replicas of the first release always send all heads.
-            if number < self.original_request.after(shard) {
-                without_news = outdated_head(number, self.original_request.after(shard));
+            if number < self.original_request.known_head_number(shard) {
+                without_news = outdated_head(number, self.original_request.known_head_number(shard));
             }
         }
         if news.is_empty() { without_news } else { HeadAdmission::Admitted(news) }
@@ -388,7 +392,7 @@ impl HeadResponseValidator<'_> {
     fn refuse(&mut self, refusal: HeadRefusal) -> HeadAdmission<CertifiedHeads> {
         self.signals.has_newer_epoch |=
             matches!(refusal, HeadRefusal::OtherEpoch { got, newest } if got > newest);
-        let fault = fault_of(&refusal);
+        let fault = fault_from_refusal(&refusal);
         if let HeadRefusal::Equivocation { proof, .. } = refusal {
             self.signals.contradiction = Some(proof);
         }
@@ -401,9 +405,9 @@ fn outdated_head(got: HeadNumber, asked: HeadNumber) -> HeadAdmission<CertifiedH
     HeadAdmission::Old(ResponseFault::new(ResponseFaultKind::OldHead, why))
 }
 
-fn fault_of(refusal: &HeadRefusal) -> ResponseFault {
+fn fault_from_refusal(refusal: &HeadRefusal) -> ResponseFault {
     let kind = match refusal {
-        HeadRefusal::NotCertified(error) => ResponseFaultKind::of_certificate(error),
+        HeadRefusal::NotCertified(error) => ResponseFaultKind::from_certificate_error(error),
         HeadRefusal::OtherEpoch { .. } => ResponseFaultKind::OtherEpoch,
         HeadRefusal::OtherShard { .. } | HeadRefusal::NotNamed(_) => ResponseFaultKind::Foreign,
         HeadRefusal::GoneBack { .. } => ResponseFaultKind::OldHead,

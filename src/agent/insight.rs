@@ -89,17 +89,17 @@ impl AgentStatusHandle {
 
     /// Adds a target with its circuit breaker, which is named after the target's engine.
     pub(crate) fn add(&self, target: TargetId, dependency: SharedCircuitBreaker) {
-        self.targets().insert(target, (AgentTargetStatus::default(), Some(dependency)));
+        self.lock_targets().insert(target, (AgentTargetStatus::default(), Some(dependency)));
     }
 
     /// Removes a target that is no longer served.
     pub(crate) fn remove(&self, target: &TargetId) {
-        self.targets().remove(target);
+        self.lock_targets().remove(target);
     }
 
     /// Updates the target's status from an event.
     pub(crate) fn record_event(&self, target: &TargetId, event: &AgentEvent) {
-        let mut targets = self.targets();
+        let mut targets = self.lock_targets();
         let (line, _) = targets.entry(target.clone()).or_default();
         if let AgentEvent::Applied { seq, .. } | AgentEvent::AlreadyThere { seq, .. } = event {
             line.plan = *seq;
@@ -115,7 +115,7 @@ impl AgentStatusHandle {
     pub fn status(&self) -> AgentStatus {
         let SharedAgentStatus { target, needed, replicas, .. } = &*self.0;
         let (mut targets, mut engines) = (BTreeMap::new(), BTreeMap::<String, DependencyStatus>::new());
-        let known = self.targets().clone();
+        let known = self.lock_targets().clone();
         for (name, (mut line, dependency)) in known {
             if let Some(dependency) = dependency.as_ref().map(SharedCircuitBreaker::status) {
                 line.trouble = line.trouble.or_else(|| error_if_down(&dependency));
@@ -159,16 +159,16 @@ impl AgentStatusHandle {
         let mut registry = Registry::with_prefix("quorate");
         registry.register_collector(Box::new(listener.clone()));
         registry.register_collector(Box::new(AgentMetricsCollector(self.clone(), listener)));
-        let metrics = Router::new().route(routes::METRICS, get(metrics)).with_state(Arc::new(registry));
+        let metrics = Router::new().route(routes::METRICS, get(serve_metrics)).with_state(Arc::new(registry));
         Router::new()
             .route(routes::STATUS, get(async |State(insight): State<Self>| Json(insight.status())))
             .route(routes::LIVE, get(async || Json(serde_json::json!({"live": true}))))
-            .route(routes::READY, get(ready))
+            .route(routes::READY, get(serve_readiness))
             .with_state(self.clone())
             .merge(metrics)
     }
 
-    fn targets(
+    fn lock_targets(
         &self,
     ) -> MutexGuard<'_, BTreeMap<TargetId, (AgentTargetStatus, Option<SharedCircuitBreaker>)>> {
         // Every update leaves the map consistent, so a poisoned lock is safe to use.
@@ -191,13 +191,13 @@ fn merge_into_engine(engine: &mut DependencyStatus, target: &DependencyStatus) {
     (engine.attempts, engine.failures) = (attempts, failures);
 }
 
-async fn ready(State(insight): State<AgentStatusHandle>) -> (StatusCode, Json<serde_json::Value>) {
+async fn serve_readiness(State(insight): State<AgentStatusHandle>) -> (StatusCode, Json<serde_json::Value>) {
     let AgentStatus { ready, reasons, .. } = insight.status();
     let code = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (code, Json(serde_json::json!({"ready": ready, "reasons": reasons})))
 }
 
-async fn metrics(State(registry): State<Arc<Registry>>) -> Response {
+async fn serve_metrics(State(registry): State<Arc<Registry>>) -> Response {
     let mut body = String::new();
     match text::encode(&mut body, &registry) {
         Ok(()) => {
@@ -247,7 +247,7 @@ pub mod testing;
 
 #[cfg(test)]
 mod tests {
-    use super::testing::{ask, insight};
+    use super::testing::{get_response, sample_status_handle};
     use crate::event::AgentEvent;
     use quorate_documents::{fixtures::target, plan::DesiredState};
     use quorate_runtime::dependencies::SharedCircuitBreaker;
@@ -255,7 +255,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_agent_is_ready_while_enough_replicas_and_its_target_respond() {
-        let insight = insight();
+        let insight = sample_status_handle();
         let state = DesiredState::Slots { slots: 3 };
         insight.record_event(&target(), &AgentEvent::AlreadyThere { seq: CycleNumber::new(7), state });
         insight.record_event(&target(), &AgentEvent::Idle { why: "up to date".to_owned() });
@@ -263,18 +263,21 @@ mod tests {
             dependency.try_start().expect("the circuit breaker allows an attempt").failed("it is down", None);
         };
         fails(&insight.0.replicas[0]);
-        assert_eq!(ask(&insight, "/readyz").await, (200, r#"{"ready":true,"reasons":[]}"#.to_owned()));
+        assert_eq!(
+            get_response(&insight, "/readyz").await,
+            (200, r#"{"ready":true,"reasons":[]}"#.to_owned())
+        );
         fails(&insight.0.replicas[1]);
-        fails(insight.targets()[&target()].1.as_ref().expect("it was added"));
-        let (status, body) = ask(&insight, "/readyz").await;
+        fails(insight.lock_targets()[&target()].1.as_ref().expect("it was added"));
+        let (status, body) = get_response(&insight, "/readyz").await;
         assert_eq!(status, 503);
         let reasons =
             ["1 replicas are responding, 2 are needed", "the target cannot be read or changed: it is down"];
         assert!(reasons.iter().all(|reason| body.contains(reason)), "{body}");
-        assert_eq!(ask(&insight, "/livez").await.0, 200);
-        let (_, status) = ask(&insight, "/v1/status").await;
+        assert_eq!(get_response(&insight, "/livez").await.0, 200);
+        let (_, status) = get_response(&insight, "/v1/status").await;
         assert!(status.contains(r#""plan":7,"idle":"up to date""#), "{status}");
-        let (_, metrics) = ask(&insight, "/metrics").await;
+        let (_, metrics) = get_response(&insight, "/metrics").await;
         for line in ["quorate_agent_ready 0", "quorate_agent_plan 7", "quorate_edge_up{edge=\"r0\"} 0"] {
             assert!(metrics.lines().any(|found| found == line), "{line} is missing in\n{metrics}");
         }

@@ -45,8 +45,8 @@ use quorate_types::{
 /// allows 160 per second.
 const MAX_CONCURRENT_DOCUMENTS: u32 = 8;
 /// The size limit for a response with plans. Replicas send at most
-/// [`PLANS_PER_ANSWER`](quorate_execute::feed::PLANS_PER_ANSWER) plans per response.
-const MAX_PLANS_RESPONSE_BYTES: usize = quorate_execute::feed::PLANS_PER_ANSWER * MAX_ENVELOPE_BYTES;
+/// [`MAX_PLANS_PER_RESPONSE`](quorate_execute::feed::MAX_PLANS_PER_RESPONSE) plans per response.
+const MAX_PLANS_RESPONSE_BYTES: usize = quorate_execute::feed::MAX_PLANS_PER_RESPONSE * MAX_ENVELOPE_BYTES;
 /// The size limit for a replica's response to a receipt, which is a single line.
 const MAX_RECEIPT_RESPONSE_BYTES: usize = 4 * 1024;
 
@@ -172,20 +172,20 @@ impl RequestedShards {
 }
 
 impl HeadPollRequest {
-    pub(crate) fn after(&self, shard: Shard) -> HeadNumber {
+    pub(crate) fn known_head_number(&self, shard: Shard) -> HeadNumber {
         self.after.get(&shard).copied().unwrap_or(HeadNumber::ZERO)
     }
 
-    fn request(&self) -> (String, HeaderMap, ResponseLimits) {
+    fn to_http_request(&self) -> (String, HeaderMap, ResponseLimits) {
         let (query, headers, heads) = match &self.shards {
             RequestedShards::Of { target, shard } => (
-                format!("shard={shard}&after={}&", self.after(*shard)),
+                format!("shard={shard}&after={}&", self.known_head_number(*shard)),
                 vec![(TARGET_HEADER, target.to_string())],
                 1,
             ),
             RequestedShards::First { agent, count } => {
                 let after: Vec<String> =
-                    (0..*count).map(|shard| self.after(Shard::new(shard)).to_string()).collect();
+                    (0..*count).map(|shard| self.known_head_number(Shard::new(shard)).to_string()).collect();
                 let headers = vec![(AGENT_HEADER, agent.to_string()), (HEADS_HEADER, after.join(","))];
                 (String::new(), headers, usize::from(*count))
             }
@@ -383,7 +383,7 @@ impl AgentReplicaClient {
                 }
             }
             let replica = Arc::clone(&peer.address);
-            let heads = response.and_then(|response| parse::<Heads>(&response));
+            let heads = response.and_then(|response| parse_response::<Heads>(&response));
             match heads.map(|Heads { heads }| admit(&heads, &request)) {
                 Ok(HeadAdmission::Admitted(head)) => {
                     round.answered += 1;
@@ -417,7 +417,7 @@ impl AgentReplicaClient {
         let Some(attempt) = peer.breaker.try_start() else { return };
         questions.in_flight.insert(Arc::clone(&peer.address));
         let (client, peer) = (self.client.clone(), peer.clone());
-        let (request, (path, headers, bounds)) = (Arc::clone(question), question.request());
+        let (request, (path, headers, bounds)) = (Arc::clone(question), question.to_http_request());
         let url = format!("{}{path}", peer.address);
         questions.responses.spawn(async move {
             let answer = client.send(Method::GET, &url, headers, Bytes::new(), bounds).await;
@@ -426,7 +426,7 @@ impl AgentReplicaClient {
                 peer,
                 has_recovered,
                 request,
-                response: answer.map_err(|error| ResponseFault::of_http(&error)),
+                response: answer.map_err(|error| ResponseFault::from_http_error(&error)),
             }
         });
     }
@@ -453,7 +453,7 @@ impl AgentReplicaClient {
         while round.accepted.is_empty()
             && let Some((address, answer)) = next_response(&mut asked).await
         {
-            let plans = match answer.and_then(|answer| parse::<Plans>(&answer)) {
+            let plans = match answer.and_then(|answer| parse_response::<Plans>(&answer)) {
                 Ok(Plans { plans }) => plans,
                 Err(fault) => {
                     round.faults.push((address, fault));
@@ -484,7 +484,7 @@ impl AgentReplicaClient {
         let _turn = self.receipts.permits.acquire().await;
         let mut asked = JoinSet::new();
         let body = Bytes::from(receipt.to_json());
-        for (address, attempt) in reachable(&self.receipts.peers) {
+        for (address, attempt) in start_attempts(&self.receipts.peers) {
             let (client, body) = (self.client.clone(), body.clone());
             asked.spawn(async move {
                 let bounds =
@@ -492,7 +492,7 @@ impl AgentReplicaClient {
                 let url = format!("{address}/v1/receipts");
                 let answer = client.post(&url, "application/json", body, bounds).await;
                 end_attempt(attempt, &answer);
-                (address, answer.map_err(|error| ResponseFault::of_http(&error)))
+                (address, answer.map_err(|error| ResponseFault::from_http_error(&error)))
             });
         }
         let mut round = RequestRoundResult::default();
@@ -524,12 +524,12 @@ impl AgentReplicaClient {
         bounds: ResponseLimits,
     ) -> JoinSet<ReplicaRequestResult> {
         let mut asked = JoinSet::new();
-        for (address, attempt) in reachable(peers) {
+        for (address, attempt) in start_attempts(peers) {
             let (client, url) = (self.client.clone(), format!("{address}{path}"));
             asked.spawn(async move {
                 let answer = client.get(&url, bounds).await;
                 end_attempt(attempt, &answer);
-                (address, answer.map_err(|error| ResponseFault::of_http(&error)))
+                (address, answer.map_err(|error| ResponseFault::from_http_error(&error)))
             });
         }
         asked
@@ -562,11 +562,13 @@ async fn next_response(asked: &mut JoinSet<ReplicaRequestResult>) -> Option<Repl
 }
 
 /// Starts an attempt on each replica whose circuit breaker allows one.
-fn reachable(peers: &[ReplicaEndpoint]) -> impl Iterator<Item = (Arc<str>, InFlightAttempt)> {
+fn start_attempts(peers: &[ReplicaEndpoint]) -> impl Iterator<Item = (Arc<str>, InFlightAttempt)> {
     peers.iter().filter_map(|peer| Some((Arc::clone(&peer.address), peer.breaker.try_start()?)))
 }
 
-fn parse<T: serde::de::DeserializeOwned + Serialize>(answer: &HttpResponse) -> Result<T, ResponseFault> {
+fn parse_response<T: serde::de::DeserializeOwned + Serialize>(
+    answer: &HttpResponse,
+) -> Result<T, ResponseFault> {
     if answer.status == StatusCode::OK {
         from_strict_json(&answer.body)
             .map_err(|error| ResponseFault::new(ResponseFaultKind::Malformed, error))
@@ -593,7 +595,7 @@ mod tests {
         let one = RequestedShards::Of { target: target(), shard: Shard::new(0) };
         for shards in [one, RequestedShards::First { agent: KeyId::ZERO, count: 2 }] {
             let (_, headers, _) =
-                HeadPollRequest { shards, after: BTreeMap::new(), wait_seconds: 1 }.request();
+                HeadPollRequest { shards, after: BTreeMap::new(), wait_seconds: 1 }.to_http_request();
             assert_eq!(headers[RULES_HEADER], Rules::NEWEST.number().to_string());
         }
     }

@@ -74,10 +74,10 @@ pub(crate) async fn report_states(common: &AgentContext) -> ! {
         }
         let mut is_taken = true;
         for batch in Vec::from_iter(targets).chunks(MAX_REPORTED_TARGETS) {
-            let lists = send(common, batch).await;
+            let lists = send_observations(common, batch).await;
             is_taken &= lists.is_some();
             for news in lists.into_iter().flatten() {
-                is_taken &= send(common, &news).await.is_some();
+                is_taken &= send_observations(common, &news).await.is_some();
             }
         }
         if !is_taken {
@@ -88,7 +88,7 @@ pub(crate) async fn report_states(common: &AgentContext) -> ! {
 
 /// Sends the latest observations of these targets. Returns the distinct lists of targets that replicas
 /// reported as new, or `None` if too few replicas accepted the report.
-async fn send(common: &AgentContext, targets: &[TargetId]) -> Option<BTreeSet<Vec<TargetId>>> {
+async fn send_observations(common: &AgentContext, targets: &[TargetId]) -> Option<BTreeSet<Vec<TargetId>>> {
     let cluster = common.view.borrow().roots.newest().committee().cluster();
     let newest = |target: &TargetId| Some((target.clone(), *common.observations.lock().all.get(target)?));
     let report =

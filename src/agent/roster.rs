@@ -41,7 +41,7 @@ impl ShardRoster {
     /// Loads the shard's roster (its targets' owners and agent keys) that an earlier run saved, so that an
     /// agent restarted during an outage still has its targets.
     pub(crate) fn load_saved(common: &AgentContext, shard: Shard) -> Self {
-        common.paths.roster(shard).map_or_else(Self::default, |mut saved| Self::new(saved.pop(), false))
+        common.paths.read_roster(shard).map_or_else(Self::default, |mut saved| Self::new(saved.pop(), false))
     }
 
     pub(crate) fn entry(&self, target: &TargetId) -> Option<&RosterEntry> {
@@ -111,7 +111,7 @@ impl RosterTask<'_> {
         let undated =
             heads().filter(|(_, _, head)| is_turn && head.roster.is_none()).map(|(shard, ..)| shard);
         let oldest = undated.min_by_key(|shard| self.fetched.get(shard));
-        let due = heads().filter(|(shard, known, _)| !known.is_confirmed() || oldest == Some(*shard));
+        let due = heads().filter(|(shard, known, _)| !known.is_roster_confirmed() || oldest == Some(*shard));
         due.map(|(shard, _, head)| {
             (shard, head.roster, head.targets.iter().map(|it| it.target.clone()).collect())
         })
@@ -149,7 +149,7 @@ impl RosterTask<'_> {
             let Some(shown) = view.shards.get_mut(&shard) else { return false };
             let named = shown.head.iter().flat_map(|head| &head.document().targets).map(|it| &it.target);
             roster.is_current = named.eq(&targets);
-            let has_news = is_new || !shown.is_confirmed();
+            let has_news = is_new || !shown.is_roster_confirmed();
             if digest.is_none() {
                 view.stale_after = roster.stale_after().or(view.stale_after);
             }

@@ -88,7 +88,7 @@ impl<A: Actuator + 'static> Agent<A> {
         let common = Arc::new(AgentContext::new(settings, &directory));
         let wanted = HeadSubscription::Target { target: target.clone(), shard, is_guess: false };
         let follower = HeadFollower::new(Arc::clone(&common), directory, wanted, state.head().cloned());
-        let grant = Grant::OneTarget { owners: common.paths.owners()? };
+        let grant = Grant::OneTarget { owners: common.paths.read_owners()? };
         let worker = TargetWorker::new(
             common,
             (target.clone(), grant),
@@ -113,7 +113,7 @@ impl<A: Actuator + 'static> Agent<A> {
 
     /// Returns a handle for reading the agent's status while it runs.
     #[must_use]
-    pub fn insight(&self) -> AgentStatusHandle {
+    pub fn status_handle(&self) -> AgentStatusHandle {
         self.follower.context().status.clone()
     }
 
@@ -129,6 +129,15 @@ impl<A: Actuator + 'static> Agent<A> {
         common.emit(None, AgentEvent::Started { target, replicas, needed }).await?;
         let mut worker = Some(worker);
         Box::pin(supervise(follower, |_| Ok((Vec::from_iter(worker.take()), Vec::new())), stop)).await
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl<A: Actuator + 'static> Agent<A> {
+    #[must_use]
+    pub fn insight(&self) -> AgentStatusHandle {
+        self.status_handle()
     }
 }
 

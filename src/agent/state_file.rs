@@ -187,10 +187,10 @@ impl AgentStateDir {
         let path = self.paths.0.join(ROOTS);
         let mut roots = self.roots.clone();
         roots
-            .follow(envelope)
+            .append_successor(envelope)
             .map_err(|error| StateFileError::Roots { path: path.clone(), error: error.to_string() })?;
         let envelopes: Vec<&Envelope> =
-            roots.former().iter().chain([roots.newest()]).map(|root| root.envelope()).collect();
+            roots.earlier_roots().iter().chain([roots.newest()]).map(|root| root.envelope()).collect();
         let text = serde_json::to_vec(&envelopes).expect("envelopes are valid JSON");
         replace_file(&path, &text).map_err(|source| StateFileError::Write { path, source })?;
         self.roots = roots;
@@ -270,11 +270,11 @@ impl StatePaths {
 
     /// Reads the shard's roster (its targets' owners and agent keys) that [`Self::save_roster`] wrote. A
     /// corrupt file is treated as missing, because the roster can be fetched again.
-    pub(crate) fn roster(&self, shard: Shard) -> Option<Vec<Roster>> {
+    pub(crate) fn read_roster(&self, shard: Shard) -> Option<Vec<Roster>> {
         read_json(&self.roster_path(shard)).ok().flatten()
     }
 
-    pub(crate) fn owners(&self) -> Result<Option<BTreeSet<String>>, StateFileError> {
+    pub(crate) fn read_owners(&self) -> Result<Option<BTreeSet<String>>, StateFileError> {
         read_json(&self.0.join(OWNERS))
     }
 
@@ -350,9 +350,10 @@ fn load_roots(directory: &Path, pinned: &VerifiedRoot) -> Result<Roots, StateFil
     let envelopes: Vec<Envelope> = from_strict_json(&text).map_err(|error| refused(error.to_string()))?;
     let mut envelopes = envelopes.iter().map(Envelope::to_json);
     let first = envelopes.next().ok_or_else(|| refused("the file is empty".to_owned()))?;
-    let mut roots = Roots::new(VerifiedRoot::pinned(&first).map_err(|error| refused(error.to_string()))?);
+    let mut roots =
+        Roots::new(VerifiedRoot::verify_pinned(&first).map_err(|error| refused(error.to_string()))?);
     for next in envelopes {
-        roots.follow(&next).map_err(|error| refused(error.to_string()))?;
+        roots.append_successor(&next).map_err(|error| refused(error.to_string()))?;
     }
     let is_known = |root: &Arc<VerifiedRoot>| root.committee().root() == pinned.committee().root();
     if roots.iter().any(is_known) {
@@ -424,7 +425,8 @@ mod tests {
         );
         file.0.append_root(&second).expect("it follows the first");
         drop(file);
-        let pinned = |envelope: &[u8]| VerifiedRoot::pinned(envelope).expect("its owners have signed it");
+        let pinned =
+            |envelope: &[u8]| VerifiedRoot::verify_pinned(envelope).expect("its owners have signed it");
         assert_eq!(epochs(&verified_root()).expect("it is known"), [2, 1]);
         assert_eq!(epochs(&pinned(&second)).expect("the second root is in the chain too"), [2, 1]);
         // A later root that is pinned manually works even if no replica serves the roots in between.
@@ -444,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_state_is_refused_at_every_byte() {
+    fn a_state_file_is_rejected_whichever_byte_is_corrupted() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let (file, state) = open(directory.path()).expect("it is new");
         file.save(&state).expect("the directory is writable");

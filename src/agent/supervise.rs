@@ -40,7 +40,7 @@ pub(crate) async fn supervise<A: Actuator + 'static>(
         let mut ended = tokio::select! {
             biased;
             ended = run_workers(&common, &mut workers, workers_for) => ended,
-            ended = follow(&mut follower) => ended,
+            ended = run_head_follower(&mut follower) => ended,
             ended = refresh_rosters(&common) => ended,
             never = report_states(&common) => never,
         };
@@ -72,7 +72,7 @@ pub(crate) async fn supervise<A: Actuator + 'static>(
     })
 }
 
-async fn follow(follower: &mut HeadFollower) -> Result<(), AgentError> {
+async fn run_head_follower(follower: &mut HeadFollower) -> Result<(), AgentError> {
     loop {
         follower.run_round().await?;
     }

@@ -31,19 +31,19 @@ impl AgentTrace {
     }
 
     /// Records an event that occurred at `now`.
-    pub fn note(&mut self, TargetEvent { event, target }: &TargetEvent, now: UnixMillis) {
+    pub fn record_event(&mut self, TargetEvent { event, target }: &TargetEvent, now: UnixMillis) {
         match event {
             AgentEvent::Verified { seq, .. } => {
                 self.current_plan =
                     Some(TracedPlan { seq: *seq, started: now, last_event_at: now, parts: Vec::new() });
             }
-            AgentEvent::Applied { .. } => self.add_part("apply", now),
-            AgentEvent::ReadBack { .. } => self.add_part("read back", now),
-            AgentEvent::AlreadyThere { .. } => self.add_part("nothing to do", now),
-            AgentEvent::PlanRefused { .. } => self.add_part("refuse", now),
-            AgentEvent::TakenBack { .. } => self.add_part("take back", now),
+            AgentEvent::Applied { .. } => self.add_substage("apply", now),
+            AgentEvent::ReadBack { .. } => self.add_substage("read back", now),
+            AgentEvent::AlreadyThere { .. } => self.add_substage("nothing to do", now),
+            AgentEvent::PlanRefused { .. } => self.add_substage("refuse", now),
+            AgentEvent::TakenBack { .. } => self.add_substage("take back", now),
             AgentEvent::ReceiptSent { .. } => {
-                self.add_part("receipt", now);
+                self.add_substage("receipt", now);
                 self.record(target.as_ref(), now);
             }
             AgentEvent::Started { .. }
@@ -70,7 +70,7 @@ impl AgentTrace {
         self.current_plan.is_some()
     }
 
-    fn add_part(&mut self, name: &'static str, now: UnixMillis) {
+    fn add_substage(&mut self, name: &'static str, now: UnixMillis) {
         if let Some(acting) = &mut self.current_plan {
             acting.parts.push(CycleStage::new(name, system_time(acting.last_event_at), system_time(now)));
             acting.last_event_at = now;
@@ -84,6 +84,14 @@ impl AgentTrace {
             CycleStage::new("act", system_time(started), system_time(now)).with("quorate.cycle", cycle);
         let stage =
             target.into_iter().fold(stage, |stage, target| stage.with("quorate.target", target.to_string()));
-        self.tracer.record(self.cluster, seq, parts.into_iter().fold(stage, CycleStage::part));
+        self.tracer.record(self.cluster, seq, parts.into_iter().fold(stage, CycleStage::with_child));
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl AgentTrace {
+    pub fn note(&mut self, event: &TargetEvent, now: UnixMillis) {
+        self.record_event(event, now);
     }
 }

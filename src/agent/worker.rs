@@ -33,7 +33,7 @@ use quorate_documents::{
 };
 use quorate_execute::agent::{
     AgentState, AgentStep, DecisionInputs, Equivocation, Freshness, IdleReason, PlanProgress, TrustConfig,
-    entry_of, judge,
+    decide_next_step, entry_of,
 };
 use quorate_runtime::{
     causes::with_causes, circuit_breaker::CircuitBreakerLimits, clock::wall_clock,
@@ -110,7 +110,7 @@ impl<A: Actuator> TargetWorker<A> {
         if rounds.borrow().shard_of(&target).is_some_and(|shard| shard.head.is_some()) {
             rounds.mark_changed();
         }
-        let trust = context.trust(&rounds.borrow(), &target, Shard::new(0));
+        let trust = context.trust_config(&rounds.borrow(), &target, Shard::new(0));
         let breaker = SharedCircuitBreaker::new(engine.name(), ENGINE_LIMITS);
         context.status.add(target, breaker.clone());
         let worker = Self {
@@ -178,7 +178,7 @@ impl<A: Actuator> TargetWorker<A> {
         Ok(self.trust.target)
     }
 
-    fn retry_by(&mut self, at: Instant) {
+    fn schedule_retry(&mut self, at: Instant) {
         self.retry_at = Some(self.retry_at.map_or(at, |earlier| earlier.min(at)));
     }
 
@@ -202,7 +202,7 @@ impl<A: Actuator> TargetWorker<A> {
         let refused = self.context.refused_heads();
         self.state.count_refused_documents(refused - std::mem::replace(&mut self.refused_heads, refused));
         let Some(ShardView { head, mark, freshness, .. }) = shard else { return Ok(false) };
-        let has_risen = self.state.raise_mark(&mark);
+        let has_risen = self.state.raise_shared_head(&mark);
         if has_risen && self.context.scope == AgentScope::One {
             self.save().await?;
             // A new head shows that the cluster is up, and one target's receipts add little load, so reset
@@ -235,7 +235,7 @@ impl<A: Actuator> TargetWorker<A> {
         for _ in 0..STEPS_PER_ROUND {
             let has_risen = self.catch_up().await?;
             let premises = self.decision_inputs(self.head.as_deref(), self.freshness);
-            let permission = self.permission().await?;
+            let permission = self.check_permission().await?;
             self.should_exit = permission == WorkerPermission::Exit;
             match permission {
                 WorkerPermission::Act => {}
@@ -266,7 +266,7 @@ impl<A: Actuator> TargetWorker<A> {
                 monotonic: self.context.stopwatch.elapsed(),
                 wall: wall_clock(),
             };
-            match judge(&self.trust, &self.state, &now) {
+            match decide_next_step(&self.trust, &self.state, &now) {
                 Fetch { seq, digest } => {
                     plan = Box::pin(self.fetch_plan(seq, digest)).await?;
                     if plan.is_none() {
@@ -297,7 +297,7 @@ impl<A: Actuator> TargetWorker<A> {
                 AlreadyBack { plan, state } => {
                     return Box::pin(self.finish_rollback(*plan, state, state)).await;
                 }
-                Refuse { plan, why } => return Box::pin(self.refuse(*plan, why, observed)).await,
+                Refuse { plan, why } => return Box::pin(self.refuse_plan(*plan, why, observed)).await,
             }
         }
         Ok(())
@@ -313,14 +313,14 @@ impl<A: Actuator> TargetWorker<A> {
         self.permit = None;
         let roots = &self.trust.roots;
         let fetched = self.context.replicas.fetch_plan(&self.trust.target, seq, digest, |envelope| {
-            Certified::<Plan>::verify_of_any(envelope, roots.committees()).map(|_| envelope.to_vec()).map_err(
-                |error| {
+            Certified::<Plan>::verify_with_any_committee(envelope, roots.committees())
+                .map(|_| envelope.to_vec())
+                .map_err(|error| {
                     ResponseFault::new(
-                        ResponseFaultKind::of_certificate(&error),
+                        ResponseFaultKind::from_certificate_error(&error),
                         format_args!("plan: {error}"),
                     )
-                },
-            )
+                })
         });
         let mut fetched = tokio::select! {
             () = self.context.wait_for_halt(AgentHalt::is_halted) => return Ok(None),
@@ -329,7 +329,7 @@ impl<A: Actuator> TargetWorker<A> {
         self.state.count_refused_documents(self.context.emit_faults(&fetched).await?);
         if fetched.accepted.is_empty() {
             let at = self.fetch_backoff.record_failure();
-            self.retry_by(at);
+            self.schedule_retry(at);
         } else {
             self.fetch_backoff = Backoff::default();
         }

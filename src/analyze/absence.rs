@@ -58,8 +58,8 @@ impl AbsenceDetector {
 
     /// Returns an absence if the series has been silent for longer than allowed (ANA-A1 to ANA-A3).
     fn check_silence(&self, moment: WindowContext, reading: IndicatorReading) -> Option<DetectedSymptom> {
-        let close = moment.close();
-        let (since, allowed_us) = reading.absent_after(close, self.after_milli_intervals)?;
+        let close = moment.window_end();
+        let (since, allowed_us) = reading.detect_absence(close, self.after_milli_intervals)?;
         let against = i128::try_from(allowed_us).unwrap_or(i128::MAX).saturating_mul(1000);
         Some(DetectedSymptom {
             symptom: Symptom::Absence,

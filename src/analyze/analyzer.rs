@@ -154,7 +154,7 @@ impl Analyzer {
             let Some((old, index)) = index.and_then(|index| Some((self.policies.get(index)?, index))) else {
                 return new;
             };
-            let same_fallback = fallback(&before[index]) == fallback(policy);
+            let same_fallback = fallback_of_policy(&before[index]) == fallback_of_policy(policy);
             let blindness = if same_fallback { old.blindness.clone() } else { new.blindness };
             PolicyAnalyzer { blindness, detector: new.detector.with_state_of(&old.detector), ..old.clone() }
         };
@@ -174,12 +174,12 @@ impl Analyzer {
     }
 
     /// Returns the newest finding of each policy that counts events, in policy order (ANA-W6).
-    pub fn remembered(&self) -> impl Iterator<Item = &Finding> {
+    pub fn remembered_findings(&self) -> impl Iterator<Item = &Finding> {
         self.policies.iter().filter_map(PolicyAnalyzer::remembered_finding)
     }
 
     /// Returns the policies whose detectors cannot produce findings yet, each with the reason.
-    pub fn not_ready(&self) -> impl Iterator<Item = (&str, DetectorNotReady)> {
+    pub fn unready_detectors(&self) -> impl Iterator<Item = (&str, DetectorNotReady)> {
         self.policies.iter().filter_map(|watch| match &watch.detector {
             ConditionDetector::Detection(detection) => {
                 Some((watch.policy.as_str(), detection.not_ready_reason()?))
@@ -269,10 +269,10 @@ fn can_keep_state(rules: Rules, old: &Condition, new: &Condition) -> bool {
         || rules.keeps_retuned_capacity_models()
             && is_capacity(old)
             && is_capacity(new)
-            && old.further_indicators() == new.further_indicators()
+            && old.additional_indicators() == new.additional_indicators()
 }
 
-fn fallback(policy: &Policy) -> Option<Fallback> {
+fn fallback_of_policy(policy: &Policy) -> Option<Fallback> {
     policy.action.as_ref().and_then(|action| action.controls.fallback)
 }
 
@@ -333,9 +333,9 @@ impl PolicyAnalyzer {
                 _,
             ) => EventMemory::NotCounted,
         };
-        let further = policy.condition.further_indicators().len();
+        let further = policy.condition.additional_indicators().len();
         let extra_readings = u8::try_from(further).expect("no condition reads more than eight series");
-        let blindness = fallback(policy).map(|fallback| BlindnessTimer::new(fallback.after));
+        let blindness = fallback_of_policy(policy).map(|fallback| BlindnessTimer::new(fallback.after));
         Self { policy: policy.name.clone(), detector, extra_readings, events, blindness }
     }
 
@@ -420,7 +420,7 @@ impl PolicyAnalyzer {
             });
         }
         let sighting = self.detector.observe(moment, sight, budget);
-        let finding = sighting.map(|sighting| self.finding(moment, sighting));
+        let finding = sighting.map(|sighting| self.build_finding(moment, sighting));
         // ANA-W6. A held value only repeats events that were already reported.
         if let (EventMemory::Counted { newest }, IndicatorReading::Fresh(_), Some(found)) =
             (&mut self.events, reading, &finding)
@@ -444,11 +444,11 @@ impl PolicyAnalyzer {
         // ANA-F1.
         let _ = self.blindness.as_mut().and_then(|blindness| blindness.observe(moment, true));
         sighting.map(|sighting| {
-            self.finding(moment, DetectedSymptom { symptom: Symptom::Unconfirmed, ..sighting })
+            self.build_finding(moment, DetectedSymptom { symptom: Symptom::Unconfirmed, ..sighting })
         })
     }
 
-    fn finding(&self, moment: WindowContext, sighting: DetectedSymptom) -> Finding {
+    fn build_finding(&self, moment: WindowContext, sighting: DetectedSymptom) -> Finding {
         Finding {
             policy: Some(self.policy.clone()),
             claim: None,
@@ -505,7 +505,9 @@ impl ConditionDetector {
     fn is_decided(&self, moment: WindowContext, sight: DetectorInput<'_>) -> bool {
         let value = sight.own.value().filter(|_| moment.rules.symptoms_follow_the_whole_interval());
         match self {
-            Self::Threshold(threshold) => !value.is_some_and(|value| threshold.straddles(value)),
+            Self::Threshold(threshold) => {
+                !value.is_some_and(|value| threshold.straddles_enter_threshold(value))
+            }
             Self::Detection(_) => !value.is_some_and(Interval::is_open),
             Self::Expression(expression) => expression.is_decided(moment, sight),
             Self::Absence(absence) => absence.is_decided(moment, sight.own),
@@ -554,13 +556,17 @@ impl ConditionDetector {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl Analyzer {
+    pub fn remembered(&self) -> impl Iterator<Item = &Finding> {
+        self.remembered_findings()
+    }
+
     #[must_use]
     pub fn fits(&self, genesis: &Genesis) -> bool {
         self.matches_genesis(genesis)
     }
 
     pub fn hindered(&self) -> impl Iterator<Item = (&str, DetectorNotReady)> {
-        self.not_ready()
+        self.unready_detectors()
     }
 }
 

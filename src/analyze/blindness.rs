@@ -25,8 +25,8 @@ impl BlindnessTimer {
         moment: WindowContext,
         is_blind: bool,
     ) -> Option<(UnixMillis, Quantity)> {
-        self.active =
-            is_blind.then(|| ActiveSymptom::start_or_extend(self.active, moment, self.after, moment.close()));
+        self.active = is_blind
+            .then(|| ActiveSymptom::start_or_extend(self.active, moment, self.after, moment.window_end()));
         let lasting = self.active.filter(|lasting| lasting.is_past_hold)?;
         let seconds = Quantity::from_nanos(i128::from(self.after.as_millis()) * 1_000_000);
         Some((lasting.since, seconds))

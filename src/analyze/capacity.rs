@@ -215,7 +215,7 @@ impl CapacityDetector {
         // A partial count affects the rate even if this window produces no recommendation.
         let is_open = is_partial && (has_rate || wanted.is_some());
         let upper = if is_open { MAX_SLOTS } else { wanted?[2] };
-        let (recommended, now) = (&mut self.state.recommended, moment.close());
+        let (recommended, now) = (&mut self.state.recommended, moment.window_end());
         recommended.push_back((now, upper));
         // ANA-C6.
         while recommended.front().is_some_and(|(at, _)| at.plus(self.keep) <= now) {
@@ -229,7 +229,8 @@ impl CapacityDetector {
     /// longest expected export interval. Such a silence may mean either a slow exporter or an engine that was
     /// down (ANA-C10).
     fn is_first_rate_after_long_silence(&self, moment: WindowContext) -> bool {
-        let is_long = |since| moment.close().since(since) > MAX_EXPORT_INTERVAL.max(moment.length.times(9));
+        let is_long =
+            |since| moment.window_end().since(since) > MAX_EXPORT_INTERVAL.max(moment.length.times(9));
         self.state.rate.is_none() && self.state.last_samples.closed_at().is_some_and(is_long)
     }
 
@@ -247,7 +248,7 @@ impl CapacityDetector {
 
     /// Updates the arrival rate, and sets it to zero after a long time without arrivals (ANA-C2, ANA-C9).
     fn learn_arrivals(&mut self, moment: WindowContext, arrivals: LowMedianHigh) {
-        let now = moment.close();
+        let now = moment.window_end();
         let last = self.state.last_samples.advance(moment.rules, now, arrivals[2] > 0);
         match (std::mem::replace(&mut self.state.last_samples, last).closed_at(), self.state.rate) {
             (Some(since), _) => self.learn_rate(arrivals, now.since(since)),
@@ -303,7 +304,8 @@ impl CapacityDetector {
             let working = ((rate[end] + rise).min(MAX_RATE) * job / NANOS).min(MAX_VALUE);
             let load = working * 1000 / i128::from(self.utilization_milli.max(1)); // ANA-C4
             let drain_ms = i128::from(self.drain.as_millis().max(1));
-            let waiting = (product(backlog[end], job) * 1000 / drain_ms).min(backlog[end]); // ANA-C5
+            // ANA-C5
+            let waiting = (multiply_fixed_point(backlog[end], job) * 1000 / drain_ms).min(backlog[end]);
             wanted[end] = ((load + waiting + MICROS - 1) / MICROS).clamp(least, MAX_SLOTS);
         }
         Some(wanted)
@@ -330,7 +332,7 @@ fn initial_recommendation(
 }
 
 /// Multiplies two values in millionths, capping the result at 10^12.
-const fn product(one: i128, other: i128) -> i128 {
+const fn multiply_fixed_point(one: i128, other: i128) -> i128 {
     let product = one * other / MICROS;
     if product > MAX_VALUE { MAX_VALUE } else { product }
 }

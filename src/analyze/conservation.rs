@@ -58,9 +58,9 @@ impl ConservationDetector {
         merged: &MergedWindowSeries,
     ) -> Option<DetectedSymptom> {
         let BalanceSettings { inflow, outflow, stock, .. } = &self.settings;
-        let flows =
-            [inflow, outflow].map(|selector| total(moment.rules, selector, Statistic::Increase, merged));
-        let stock = total(moment.rules, stock, Statistic::Last, merged);
+        let flows = [inflow, outflow]
+            .map(|selector| sum_selected_series(moment.rules, selector, Statistic::Increase, merged));
+        let stock = sum_selected_series(moment.rules, stock, Statistic::Last, merged);
         let ([Some(inflow), Some(outflow)], Some(stock)) = (flows, stock) else {
             if flows.iter().chain([&stock]).any(Option::is_some) {
                 self.reset(); // ANA-B3
@@ -86,7 +86,7 @@ impl ConservationDetector {
     /// Drops the stored windows that precede the checked period. The period starts at the newest window that
     /// is at least `over` old. If no window is that old, all are kept (ANA-B4).
     fn drop_old_windows(&mut self, moment: WindowContext) {
-        let now = moment.close();
+        let now = moment.window_end();
         let over = self.settings.over;
         let is_old = |point: &WindowBalance| now.since(point.window.close(moment.length)) >= over;
         let old = self.windows.iter().take_while(|point| is_old(point)).count();
@@ -125,7 +125,7 @@ struct BalanceTerm {
 }
 
 /// Sums the statistic over the selected series, or returns `None` if no series has it (ANA-B1).
-fn total(
+fn sum_selected_series(
     rules: Rules,
     selector: &Selector,
     statistic: Statistic,

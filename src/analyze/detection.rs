@@ -91,11 +91,11 @@ impl AnomalyDetector {
             return self.report(moment, moment.measured_until(own), budget);
         }
         if self.defer_errors(own, beside) {
-            return self.report(moment, moment.close(), budget);
+            return self.report(moment, moment.window_end(), budget);
         }
         let own = self.effective_event_count(own, beside);
         match own {
-            IndicatorReading::Fresh(value) => match self.choices(value, beside) {
+            IndicatorReading::Fresh(value) => match self.pick_test_points(value, beside) {
                 Some(choices) => self.evaluate(moment, value, choices),
                 None => self.handle_gap(),
             },
@@ -131,10 +131,11 @@ impl AnomalyDetector {
         };
         let found = run_detector(
             &mut self.detector.clone(),
-            moment.close(),
+            moment.window_end(),
             PointChoice { primary: value.low, secondary: Quantity::ZERO },
         );
-        let found = found.map(|explanation| (explanation.since, to_quantity(explanation.seen.against())));
+        let found =
+            found.map(|explanation| (explanation.since, to_quantity(explanation.seen.reference_value())));
         // The detector's state does not advance here, so keep the start time from the previous finding.
         let began = self.current.map(|shown| shown.symptom.since);
         self.current = found.filter(|(_, usual)| *usual < value.low).map(|(since, against)| CurrentAnomaly {
@@ -214,7 +215,7 @@ impl AnomalyDetector {
     /// Returns three sets of input values for the detector, taken from the readings' intervals: one extreme,
     /// the medians and the other extreme. For a detector with two series, they are ordered from least to most
     /// likely to produce a finding. Returns `None` if the second series lacks a usable value.
-    fn choices(&self, own: Interval, beside: IndicatorReading) -> Option<[PointChoice; 3]> {
+    fn pick_test_points(&self, own: Interval, beside: IndicatorReading) -> Option<[PointChoice; 3]> {
         let choices = |own: [Quantity; 3], beside: [Quantity; 3]| {
             [0, 1, 2].map(|end| PointChoice { primary: own[end], secondary: beside[end] })
         };
@@ -255,7 +256,7 @@ impl AnomalyDetector {
     /// Updates the detector with the interval's median, and tests the lower and upper bounds against the
     /// detector's state from before that update (ANA-U1, ANA-U2).
     fn evaluate(&mut self, moment: WindowContext, value: Interval, choices: [PointChoice; 3]) {
-        let at = moment.close();
+        let at = moment.window_end();
         let [least, middle, most] = choices;
         let is_point = least == middle && middle == most;
         let before = (!is_point).then(|| self.detector.clone());
@@ -278,7 +279,7 @@ impl AnomalyDetector {
                 },
                 since: explanation.since,
                 observed: Some(observed_interval(value, found)),
-                against: to_quantity(explanation.seen.against()),
+                against: to_quantity(explanation.seen.reference_value()),
             },
             // ANA-U7: a finding that was raised stays raised.
             raised: self.current.is_some_and(|shown| shown.raised),
@@ -298,7 +299,7 @@ impl AnomalyDetector {
         if sighting.symptom == Symptom::Disputed {
             return Some(sighting);
         }
-        shown.raised = shown.raised || budget.try_spend(sighting.symptom, moment.close());
+        shown.raised = shown.raised || budget.try_spend(sighting.symptom, moment.window_end());
         Some(if shown.raised { sighting } else { DetectedSymptom { symptom: Symptom::Withheld, ..sighting } })
     }
 
@@ -359,10 +360,11 @@ fn is_anomalous_throughout(choices: [PointChoice; 3], found: [Option<Explanation
 /// Returns the interval to report as a finding's observed value (ANA-U6). If the detector measures burn rates
 /// or times, the interval spans those measurements for the anomalous test points. Otherwise it is `value`.
 fn observed_interval(value: Interval, found: [Option<Explanation>; 3]) -> Interval {
-    let mut measured = found.into_iter().flatten().filter_map(|explanation| explanation.seen.measured());
+    let mut measured =
+        found.into_iter().flatten().filter_map(|explanation| explanation.seen.derived_measurement());
     let Some(first) = measured.next() else { return value };
     let (low, high) = measured.fold((first, first), |(low, high), next| (low.min(next), high.max(next)));
-    let median = found[1].and_then(|explanation| explanation.seen.measured()).unwrap_or(first);
+    let median = found[1].and_then(|explanation| explanation.seen.derived_measurement()).unwrap_or(first);
     Interval { low: to_quantity(low), median: to_quantity(median), high: to_quantity(high) }
 }
 

@@ -75,7 +75,7 @@ impl DetectorInput<'_> {
         if self.is_undecided(policy) {
             return None;
         }
-        Truth::of_finding(self.findings.get(policy))
+        Truth::from_finding(self.findings.get(policy))
     }
 }
 
@@ -94,7 +94,7 @@ pub(crate) struct WindowContext {
 
 impl WindowContext {
     /// Returns the end of the window, in event time.
-    pub(crate) fn close(self) -> UnixMillis {
+    pub(crate) fn window_end(self) -> UnixMillis {
         self.window.close(self.length)
     }
 
@@ -106,7 +106,7 @@ impl WindowContext {
             IndicatorReading::Held { .. }
             | IndicatorReading::Fresh(_)
             | IndicatorReading::NoSamples { .. }
-            | IndicatorReading::Unknown => self.close(),
+            | IndicatorReading::Unknown => self.window_end(),
         }
     }
 }

@@ -72,7 +72,7 @@ impl ExpressionDetector {
             StepValue::Condition(Truth::None) | StepValue::Number(_) => return None,
             // ANA-X5.
             StepValue::Unknown(step) => {
-                return self.lacks_reports(step, &readings, sight).then(|| unconfirmed(moment));
+                return self.lacks_reports(step, &readings, sight).then(|| unconfirmed_symptom(moment));
             }
         };
         lasting.is_past_hold.then_some(DetectedSymptom {
@@ -90,7 +90,7 @@ impl ExpressionDetector {
         let began = self.active.map(|lasting| lasting.started_at(moment));
         let is_new =
             |began: &UnixMillis| readings.iter().any(|reading| moment.measured_until(*reading) == *began);
-        began.filter(is_new).unwrap_or(moment.close())
+        began.filter(is_new).unwrap_or(moment.window_end())
     }
 
     /// Returns the index of the series that leaves the expression undecided, if any. Index 0 is the policy's
@@ -162,7 +162,7 @@ impl ExpressionDetector {
     }
 }
 
-fn unconfirmed(moment: WindowContext) -> DetectedSymptom {
+fn unconfirmed_symptom(moment: WindowContext) -> DetectedSymptom {
     DetectedSymptom {
         symptom: Symptom::Unconfirmed,
         since: moment.now,

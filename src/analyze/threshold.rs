@@ -97,7 +97,7 @@ impl ThresholdDetector {
         self.handle_gap();
         // An unbounded interval crosses every threshold, so that alone is no evidence of the symptom.
         let is_notable = self.shows_symptom(false, value.median)
-            || !value.is_open() && self.hold == Millis::ZERO && self.straddles(value);
+            || !value.is_open() && self.hold == Millis::ZERO && self.straddles_enter_threshold(value);
         (self.active.is_some() || is_notable).then(|| DetectedSymptom {
             symptom: Symptom::Disputed,
             since: self.active.map_or(moment.now, |lasting| lasting.since),
@@ -108,7 +108,7 @@ impl ThresholdDetector {
 
     /// Returns whether the interval has values on both sides of the `enter` threshold. A histogram bucket
     /// that ends at `enter` does not.
-    pub(crate) fn straddles(&self, value: Interval) -> bool {
+    pub(crate) fn straddles_enter_threshold(&self, value: Interval) -> bool {
         value.low < self.enter && self.enter < value.high
     }
 

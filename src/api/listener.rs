@@ -74,7 +74,7 @@ impl ListenerConfig {
     ///
     /// # Errors
     /// Returns [`UnprotectedAddress`], which names what is missing.
-    pub fn allows(&self, address: SocketAddr) -> Result<(), UnprotectedAddress> {
+    pub fn check_address(&self, address: SocketAddr) -> Result<(), UnprotectedAddress> {
         let missing = match (&self.tls, &self.tokens) {
             _ if address.ip().to_canonical().is_loopback() => return Ok(()),
             (Some(_), Some(_)) => return Ok(()),
@@ -121,7 +121,7 @@ impl ApiListener {
     /// # Errors
     /// Returns [`ListenerSetupError`] if one of them is missing or invalid.
     pub fn open(config: &ListenerConfig, address: SocketAddr) -> Result<Self, ListenerSetupError> {
-        config.allows(address)?;
+        config.check_address(address)?;
         let metrics = ListenerMetrics::default();
         let tls = config.tls.clone().map(Tls::start).transpose()?;
         let tokens = config.tokens.clone();
@@ -207,9 +207,17 @@ impl Collector for ListenerMetrics {
         let mut denied = encoder.encode_descriptor("http_denied", help, None, MetricType::Counter)?;
         for denial in Denial::ALL {
             let labels = [("reason", denial.as_str())];
-            ConstCounter::new(self.guard.of(denial)).encode(denied.encode_family(&labels)?)?;
+            ConstCounter::new(self.guard.denied_count(denial)).encode(denied.encode_family(&labels)?)?;
         }
         HttpMetrics(Arc::clone(&self.http)).encode(encoder)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ListenerConfig {
+    pub fn allows(&self, address: SocketAddr) -> Result<(), UnprotectedAddress> {
+        self.check_address(address)
     }
 }
 
@@ -228,18 +236,18 @@ mod tests {
         for address in ["127.0.0.1:1", "127.9.9.9:1", "[::1]:1", "[::ffff:127.0.0.1]:1"] {
             let address = address.parse().expect("an address");
             for config in [&bare, &encrypted, &guarded, &both] {
-                assert_eq!(config.allows(address), Ok(()), "{address} {config:?}");
+                assert_eq!(config.check_address(address), Ok(()), "{address} {config:?}");
             }
         }
         for address in ["0.0.0.0:1", "[::]:1", "10.0.0.1:1", "[::ffff:10.0.0.1]:1", "[2001:db8::1]:1"] {
             let address = address.parse().expect("an address");
-            assert_eq!(both.allows(address), Ok(()), "{address}");
+            assert_eq!(both.check_address(address), Ok(()), "{address}");
             for (config, words) in [
                 (&bare, "and neither a TLS certificate nor a token file is configured"),
                 (&encrypted, "and no token file is configured"),
                 (&guarded, "and no TLS certificate is configured"),
             ] {
-                let error = config.allows(address).expect_err("it is not protected").to_string();
+                let error = config.check_address(address).expect_err("it is not protected").to_string();
                 assert!(error.contains(words) && error.contains("listen on 127.0.0.1"), "{error}");
             }
         }

@@ -210,7 +210,7 @@ pub struct FindingStatus {
 impl FindingStatus {
     /// Converts a finding of the analysis to its status.
     #[must_use]
-    pub fn of(finding: &Finding) -> Self {
+    pub fn from_finding(finding: &Finding) -> Self {
         Self {
             policy: finding.policy.clone(),
             symptom: finding.symptom.as_str().to_owned(),
@@ -382,7 +382,7 @@ pub struct EvidenceStatus {
 impl EvidenceStatus {
     /// Converts a logged proof to its status.
     #[must_use]
-    pub fn of(proven: ProvenOffence<'_>) -> Self {
+    pub fn from_offence(proven: ProvenOffence<'_>) -> Self {
         Self {
             replica: proven.offender.to_string(),
             kind: proven.kind,
@@ -578,6 +578,24 @@ impl StatusSnapshot {
                 count: 1,
             }),
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl FindingStatus {
+    #[must_use]
+    pub fn of(finding: &Finding) -> Self {
+        Self::from_finding(finding)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl EvidenceStatus {
+    #[must_use]
+    pub fn of(proven: ProvenOffence<'_>) -> Self {
+        Self::from_offence(proven)
     }
 }
 

@@ -18,7 +18,7 @@ use quorate_documents::{
 use quorate_execute::{
     agent::{
         AgentState, AgentStep, ApplyGoal, DecisionInputs, Freshness, PlanProgress, ReceiptDetails,
-        TrustConfig, admit_head, judge, newest_head,
+        TrustConfig, admit_head, decide_next_step, newest_head,
     },
     feed::Feed,
 };
@@ -60,7 +60,7 @@ impl BacktestAgent {
                 memory: AgentState::new(root.committee().cluster(), target.id.clone()),
                 freshness: Freshness::start(None, Millis::ZERO),
                 head: None,
-                state: target.kind.first_state(),
+                state: target.kind.initial_state(),
             }
         };
         genesis.targets.iter().enumerate().map(of_target).collect()
@@ -83,7 +83,7 @@ impl BacktestAgent {
 
     /// Polls the replicas for the newest head, runs the agent logic, and returns the receipts to submit
     /// (BACKTEST-L5).
-    pub(crate) fn pull<'a>(
+    pub(crate) fn poll_and_apply<'a>(
         &mut self,
         feeds: &(impl Iterator<Item = &'a Feed> + Clone),
         since_begin: Millis,
@@ -107,8 +107,8 @@ impl BacktestAgent {
                 monotonic: since_begin,
                 wall: now,
             };
-            match judge(&self.trust, &self.memory, &situation) {
-                AgentStep::Fetch { seq, .. } => match self.fetch(feeds.clone(), seq) {
+            match decide_next_step(&self.trust, &self.memory, &situation) {
+                AgentStep::Fetch { seq, .. } => match self.fetch_plan(feeds.clone(), seq) {
                     Some(envelope) => plan = Some(envelope),
                     None => break,
                 },
@@ -118,15 +118,15 @@ impl BacktestAgent {
                     break;
                 }
                 AgentStep::AlreadyThere { plan, .. } => {
-                    self.conclude(*plan, ReceiptOutcome::Noop {}, self.state, now);
+                    self.finish_plan(*plan, ReceiptOutcome::Noop {}, self.state, now);
                     break;
                 }
                 AgentStep::Refuse { plan, why } => {
-                    self.conclude(*plan, ReceiptOutcome::Refused { why }, self.state, now);
+                    self.finish_plan(*plan, ReceiptOutcome::Refused { why }, self.state, now);
                     break;
                 }
                 AgentStep::AlreadyBack { plan, .. } => {
-                    self.conclude_rollback(*plan, self.state, now);
+                    self.finish_rollback(*plan, self.state, now);
                     break;
                 }
                 AgentStep::Wait(_) | AgentStep::Discard(_) | AgentStep::Stop(_) => break,
@@ -135,7 +135,7 @@ impl BacktestAgent {
         self.drain_receipts()
     }
 
-    fn fetch<'a>(&self, mut feeds: impl Iterator<Item = &'a Feed>, seq: CycleNumber) -> Option<Vec<u8>> {
+    fn fetch_plan<'a>(&self, mut feeds: impl Iterator<Item = &'a Feed>, seq: CycleNumber) -> Option<Vec<u8>> {
         let before = CycleNumber::new(seq.number().saturating_sub(1));
         feeds.find_map(|feed| {
             let plans = feed.plans_after(&self.trust.target, before)?;
@@ -147,23 +147,23 @@ impl BacktestAgent {
     /// immediately.
     fn apply(&mut self, plan: Certified<Plan>, before: DesiredState, aim: ApplyGoal, now: UnixMillis) {
         self.memory.start_applying(plan.clone(), before, aim);
-        self.state = aim.of(plan.document());
+        self.state = aim.state_in(plan.document());
         match aim {
-            ApplyGoal::Desired => self.conclude(plan, ReceiptOutcome::Applied {}, before, now),
-            ApplyGoal::Rollback => self.conclude_rollback(plan, before, now),
+            ApplyGoal::Desired => self.finish_plan(plan, ReceiptOutcome::Applied {}, before, now),
+            ApplyGoal::Rollback => self.finish_rollback(plan, before, now),
             ApplyGoal::Revert => {
-                self.conclude(plan, ReceiptOutcome::Refused { why: Refusal::TargetFailed }, before, now);
+                self.finish_plan(plan, ReceiptOutcome::Refused { why: Refusal::TargetFailed }, before, now);
             }
         }
     }
 
-    fn conclude_rollback(&mut self, plan: Certified<Plan>, before: DesiredState, now: UnixMillis) {
+    fn finish_rollback(&mut self, plan: Certified<Plan>, before: DesiredState, now: UnixMillis) {
         let account =
             ReceiptDetails { outcome: ReceiptOutcome::Reverted {}, before, after: self.state, at: now };
-        self.memory.conclude(plan, PlanProgress::RolledBack {}, account, &self.key);
+        self.memory.record_outcome(plan, PlanProgress::RolledBack {}, account, &self.key);
     }
 
-    fn conclude(
+    fn finish_plan(
         &mut self,
         plan: Certified<Plan>,
         outcome: ReceiptOutcome,
@@ -171,7 +171,7 @@ impl BacktestAgent {
         now: UnixMillis,
     ) {
         let account = ReceiptDetails { outcome: outcome.clone(), before, after: self.state, at: now };
-        self.memory.conclude(plan, PlanProgress::Done { outcome }, account, &self.key);
+        self.memory.record_outcome(plan, PlanProgress::Done { outcome }, account, &self.key);
     }
 
     /// Removes the unsent receipts and returns them as commands for the log (BACKTEST-L6). The replicas are
@@ -180,7 +180,7 @@ impl BacktestAgent {
         let mut receipts = Vec::new();
         while let Some(envelope) = self.memory.outbox().first() {
             receipts.push(ControlCommand::Receipt { envelope: envelope.to_json() }.encode());
-            self.memory.receipt_accepted();
+            self.memory.remove_accepted_receipt();
         }
         receipts
     }

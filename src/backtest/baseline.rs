@@ -74,10 +74,10 @@ impl BaselineScenario {
             now += step;
             queue.advance(now);
             let workers = rule.workers(now, &queue);
-            queue.order(workers);
+            queue.scale_to(workers);
         }
         BaselineResult {
-            account: queue.account(),
+            account: queue.cost_and_violations(),
             totals: *queue.totals(),
             is_done: queue.is_done(),
             ended_ms: now,
@@ -86,16 +86,16 @@ impl BaselineScenario {
 
     /// Runs the static baseline with this number of workers (BACKTEST-B1).
     #[must_use]
-    pub fn fixed(&self, workers: u32) -> BaselineResult {
+    pub fn measure_fixed_pool(&self, workers: u32) -> BaselineResult {
         self.measure(workers, &mut FixedPool(workers))
     }
 
     /// Finds the smallest static pool without a violation by binary search (BACKTEST-B1). Returns `None` if
     /// `most` workers are not enough.
     #[must_use]
-    pub fn smallest(&self, most: u32) -> Option<(u32, BaselineResult)> {
+    pub fn find_smallest_fixed_pool(&self, most: u32) -> Option<(u32, BaselineResult)> {
         let serves = |workers| {
-            let measured = self.fixed(workers);
+            let measured = self.measure_fixed_pool(workers);
             (measured.is_done && measured.account.violation_minutes == 0).then_some(measured)
         };
         let (mut low, mut high, mut best) = (1, most, (most, serves(most)?));
@@ -128,14 +128,15 @@ impl BaselineScenario {
     /// `most` workers. Returns the cheapest result after unneeded workers are removed, or `None` if no
     /// candidate meets the service level.
     #[must_use]
-    pub fn foresight(&self, most: u32) -> Option<BaselineResult> {
+    pub fn measure_foresight(&self, most: u32) -> Option<BaselineResult> {
         let stride = most.div_ceil(FORESIGHT_INITIAL_SIZES).max(1) as usize;
         let beginnings = (0..=most).step_by(stride).chain([most]);
         let ways = beginnings
             .flat_map(|workers| [(workers, WorkerPreference::Busy), (workers, WorkerPreference::Idle)]);
         let served = ways.filter_map(|(workers, thrift)| self.greedy_schedule(workers, thrift));
         let step_ms = self.step.as_millis().max(1);
-        let steps = usize::try_from(self.fixed(most).ended_ms / step_ms + 1).unwrap_or(usize::MAX);
+        let steps =
+            usize::try_from(self.measure_fixed_pool(most).ended_ms / step_ms + 1).unwrap_or(usize::MAX);
         let constant = Schedule { step_ms, workers: vec![most; steps] };
         let constant = self.run_schedule(&constant).map(|measured| (constant, measured));
         let greedy = served.min_by_key(|(_, measured)| measured.account.worker_ms);
@@ -241,7 +242,7 @@ impl TargetTracking {
     }
 
     fn recommend(&self, busy_ms: u64, ready_ms: u64, queue: &QueuePlant) -> u32 {
-        let (ready, starting) = (queue.ready(), queue.starting());
+        let (ready, starting) = (queue.ready_workers(), queue.starting_workers());
         if ready_ms == 0 {
             return self.current;
         }
@@ -402,5 +403,24 @@ impl Schedule {
 impl ScalingRule for Schedule {
     fn workers(&mut self, now_ms: u64, _: &QueuePlant) -> u32 {
         self.workers_at(now_ms)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl BaselineScenario {
+    #[must_use]
+    pub fn fixed(&self, workers: u32) -> BaselineResult {
+        self.measure_fixed_pool(workers)
+    }
+
+    #[must_use]
+    pub fn smallest(&self, most: u32) -> Option<(u32, BaselineResult)> {
+        self.find_smallest_fixed_pool(most)
+    }
+
+    #[must_use]
+    pub fn foresight(&self, most: u32) -> Option<BaselineResult> {
+        self.measure_foresight(most)
     }
 }

@@ -99,7 +99,8 @@ impl BacktestCommittee {
                 me,
                 key: key.clone(),
             })?;
-            let mut monitor = Monitor::new(MonitorParameters::of(genesis.rules, parameters), begin);
+            let mut monitor =
+                Monitor::new(MonitorParameters::from_cluster_parameters(genesis.rules, parameters), begin);
             monitor.select(Arc::clone(cycle.state().selection()));
             Ok(BacktestReplica {
                 cycle,
@@ -152,7 +153,7 @@ impl BacktestCommittee {
         match event {
             BacktestCommitteeEvent::Tick => {
                 for index in 0..self.replicas.len() {
-                    self.tick(index, now);
+                    self.run_replica_timers(index, now);
                 }
                 self.schedule(now.plus(self.tick_interval), BacktestCommitteeEvent::Tick);
             }
@@ -177,7 +178,7 @@ impl BacktestCommittee {
 
     /// Returns the root hash of the first replica's state.
     pub(crate) fn state_root(&self) -> Digest {
-        self.replicas.first().map_or(Digest::ZERO, |replica| replica.cycle.root())
+        self.replicas.first().map_or(Digest::ZERO, |replica| replica.cycle.snapshot_root_digest())
     }
 
     fn schedule(&mut self, at: UnixMillis, event: BacktestCommitteeEvent) {
@@ -186,9 +187,9 @@ impl BacktestCommittee {
     }
 
     /// Reports the windows whose grace period is over, then runs the control cycle's timers (BACKTEST-L2).
-    fn tick(&mut self, index: usize, now: UnixMillis) {
+    fn run_replica_timers(&mut self, index: usize, now: UnixMillis) {
         let replica = &mut self.replicas[index];
-        while let Some(window) = replica.reporting.due(now) {
+        while let Some(window) = replica.reporting.take_due_window(now) {
             let closed = replica.monitor.close(window).expect("windows are closed once, in order");
             replica.cycle.report(window, closed.summary, &closed.unseen, now);
         }

@@ -62,7 +62,7 @@ impl BacktestKeys {
         .to_bytes();
         let signature = self.owner.sign(&pae(ROOT_TYPE, &body));
         let envelope = Envelope::new(ROOT_TYPE, body, vec![(self.owner.public().id(), signature)]);
-        VerifiedRoot::first(&envelope.to_json())
+        VerifiedRoot::verify_first(&envelope.to_json())
     }
 }
 

@@ -208,7 +208,7 @@ impl PlantAnswer {
     /// # Panics
     /// Panics if a value is not finite, which cannot happen for a parsed answer.
     #[must_use]
-    pub fn batch(&self, begin: UnixMillis) -> Batch {
+    pub fn to_batch(&self, begin: UnixMillis) -> Batch {
         let mut batch = Batch::default();
         for sample in &self.samples {
             let value = Quantity::from_f64(sample.value).expect("the answer's values were validated");
@@ -305,6 +305,15 @@ impl PlantSample {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl PlantAnswer {
+    #[must_use]
+    pub fn batch(&self, begin: UnixMillis) -> Batch {
+        self.to_batch(begin)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{PlantAnswer, StepRange};
@@ -316,14 +325,15 @@ mod tests {
         format!(r#"{{"v":1,"now_ms":2000,"samples":[{{{fields}}}]}}"#)
     }
 
-    const GOOD: &str = r#""source":"queue","name":"queue.depth","kind":"gauge","value":3"#;
+    const VALID_SAMPLE_FIELDS: &str = r#""source":"queue","name":"queue.depth","kind":"gauge","value":3"#;
 
     #[test]
     fn a_valid_answer_is_parsed_and_converted_to_points() {
-        let line = sample(&format!(r#"{GOOD},"attributes":{{"pool":"a","n":1}},"at_ms":1500"#));
+        let line =
+            sample(&format!(r#"{VALID_SAMPLE_FIELDS},"attributes":{{"pool":"a","n":1}},"at_ms":1500"#));
         let answer = PlantAnswer::read(1, line.as_bytes(), SPAN).expect("the answer is valid");
         assert!(!answer.done);
-        let batch = answer.batch(UnixMillis::new(1000));
+        let batch = answer.to_batch(UnixMillis::new(1000));
         let point = batch.points().next().expect("the batch has a point");
         assert_eq!(point.sample.time.to_millis(), UnixMillis::new(1500));
         assert_eq!(point.series_key().attributes.len(), 2);
@@ -340,7 +350,7 @@ mod tests {
                  only answers to standard output, one JSON object per line",
             ),
             (
-                sample(&GOOD.replace('3', "NaN")),
+                sample(&VALID_SAMPLE_FIELDS.replace('3', "NaN")),
                 "the plant's line 7, column 95: expected value at \"NaN}]}\"",
             ),
             (
@@ -357,24 +367,27 @@ mod tests {
                 "the plant's line 7, field now_ms: 2001 is not the order's time, 2000",
             ),
             (
-                sample(&GOOD.replace("gauge", "level")),
+                sample(&VALID_SAMPLE_FIELDS.replace("gauge", "level")),
                 "the plant's line 7, column 85: unknown variant `level`, expected `gauge` or `counter`",
             ),
             (
-                sample(&GOOD.replace("queue.depth", "")),
+                sample(&VALID_SAMPLE_FIELDS.replace("queue.depth", "")),
                 "the plant's line 7, field samples[0].name: a name must have 1 to 255 bytes, not 0",
             ),
             (
-                sample(&GOOD.replace("gauge", "counter").replace('3', "-3")),
+                sample(&VALID_SAMPLE_FIELDS.replace("gauge", "counter").replace('3', "-3")),
                 "the plant's line 7, field samples[0].value: a counter must not be negative, but the \
                  value is -3",
             ),
             (
-                sample(&format!(r#"{GOOD},"at_ms":2000"#)),
+                sample(&format!(r#"{VALID_SAMPLE_FIELDS},"at_ms":2000"#)),
                 "the plant's line 7, field samples[0].at_ms: 2000 is outside this step, which runs \
                  from 1000 to just before 2000",
             ),
-            (sample(&GOOD.replace('3', "1e300")), "the plant's line 7, field samples[0].value: "),
+            (
+                sample(&VALID_SAMPLE_FIELDS.replace('3', "1e300")),
+                "the plant's line 7, field samples[0].value: ",
+            ),
         ];
         for (line, expected) in rows {
             let error = PlantAnswer::read(7, line.as_bytes(), SPAN).expect_err(&line).to_string();

@@ -116,7 +116,7 @@ impl QueuePlant {
 
     /// Sets the interval between metric exports. Many SDKs export once a minute.
     #[must_use]
-    pub const fn exporting_every(mut self, span: Millis) -> Self {
+    pub const fn with_export_interval(mut self, span: Millis) -> Self {
         self.export_interval = span;
         self
     }
@@ -132,7 +132,7 @@ impl QueuePlant {
     }
 
     /// Scales the pool to `wanted` workers (BACKTEST-Q3).
-    pub fn order(&mut self, wanted: u32) {
+    pub fn scale_to(&mut self, wanted: u32) {
         let wanted = wanted as usize;
         let staying = |workers: &[PoolWorker]| {
             workers.iter().filter(|worker| !matches!(worker, PoolWorker::Draining { .. })).count()
@@ -189,25 +189,25 @@ impl QueuePlant {
 
     /// Returns the number of workers that have finished starting, whether idle or busy.
     #[must_use]
-    pub fn ready(&self) -> u64 {
+    pub fn ready_workers(&self) -> u64 {
         self.workers.iter().filter(|worker| !worker.is_starting()).count() as u64
     }
 
     /// Returns the number of workers that are still starting.
     #[must_use]
-    pub fn starting(&self) -> u64 {
-        self.workers.len() as u64 - self.ready()
+    pub fn starting_workers(&self) -> u64 {
+        self.workers.len() as u64 - self.ready_workers()
     }
 
     /// Returns the number of running jobs.
     #[must_use]
-    pub fn running(&self) -> u64 {
+    pub fn running_jobs(&self) -> u64 {
         self.workers.iter().filter(|worker| worker.current_job().is_some()).count() as u64
     }
 
     /// Returns the cost and the service level violations so far.
     #[must_use]
-    pub fn account(&self) -> CostAndViolations {
+    pub fn cost_and_violations(&self) -> CostAndViolations {
         CostAndViolations {
             violation_minutes: self.violation_minutes.len() as u64,
             worker_ms: self.totals.worker_ms,
@@ -231,7 +231,7 @@ impl QueuePlant {
     /// Advances the clock over a period without events and updates the counters.
     fn advance_clock(&mut self, until: u64) {
         let span = until - self.now;
-        let (there, ready, busy) = (self.workers.len() as u64, self.ready(), self.running());
+        let (there, ready, busy) = (self.workers.len() as u64, self.ready_workers(), self.running_jobs());
         self.totals.worker_ms += there * span;
         self.totals.ready_ms += ready * span;
         self.totals.busy_ms += busy * span;
@@ -289,8 +289,8 @@ impl QueuePlant {
             ("queue.work_seconds", counter, seconds(self.totals.completed_work_ms)),
             ("queue.busy_seconds", counter, seconds(self.totals.busy_ms)),
             ("queue.depth", gauge, count_to_f64(self.depth())),
-            ("queue.running", gauge, count_to_f64(self.running())),
-            ("queue.workers", gauge, count_to_f64(self.ready())),
+            ("queue.running", gauge, count_to_f64(self.running_jobs())),
+            ("queue.workers", gauge, count_to_f64(self.ready_workers())),
             ("queue.oldest_wait_seconds", gauge, seconds(self.oldest_wait_ms())),
         ]
         .into_iter()
@@ -352,10 +352,43 @@ impl BacktestPlant for QueuePlant {
             now_ms: span.now,
             samples: if is_due { self.samples() } else { Vec::new() },
             done: self.is_done(),
-            account: Some(self.account()),
+            account: Some(self.cost_and_violations()),
         };
-        self.order(wanted);
+        self.scale_to(wanted);
         Ok(answer)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl QueuePlant {
+    #[must_use]
+    pub const fn exporting_every(self, span: Millis) -> Self {
+        self.with_export_interval(span)
+    }
+
+    pub fn order(&mut self, wanted: u32) {
+        self.scale_to(wanted);
+    }
+
+    #[must_use]
+    pub fn ready(&self) -> u64 {
+        self.ready_workers()
+    }
+
+    #[must_use]
+    pub fn starting(&self) -> u64 {
+        self.starting_workers()
+    }
+
+    #[must_use]
+    pub fn running(&self) -> u64 {
+        self.running_jobs()
+    }
+
+    #[must_use]
+    pub fn account(&self) -> CostAndViolations {
+        self.cost_and_violations()
     }
 }
 

@@ -149,7 +149,7 @@ pub fn run(
     while span.now.since(begin).plus(step) <= settings.at_most {
         span = StepRange { from: span.now, now: span.now.plus(step) };
         world.advance(span.now, watch);
-        let order = PlantOrder { v: VERSION, now_ms: span.now, desired: world.desired() };
+        let order = PlantOrder { v: VERSION, now_ms: span.now, desired: world.desired_states() };
         let answer = match plant.step(&order, span) {
             Ok(answer) => answer,
             Err(failure) => {
@@ -159,7 +159,7 @@ pub fn run(
         };
         world.update_digest(&order.to_line());
         world.update_digest(&serde_json::to_vec(&answer).expect("an answer is valid JSON"));
-        world.committee.ingest(&answer.batch(begin), span.now);
+        world.committee.ingest(&answer.to_batch(begin), span.now);
         watch(BacktestEvent::Answered(span.now.since(begin), &answer));
         account = answer.account.or(account);
         let is_done = answer.done;
@@ -172,7 +172,7 @@ pub fn run(
     let root = world.committee.state_root();
     world.update_digest(root.as_bytes());
     let after = last.as_ref().map_or(Millis::ZERO, |answer| answer.now_ms.since(begin));
-    let desired = world.desired();
+    let desired = world.desired_states();
     Ok(BacktestResult { ended, after, last, account, desired, plans: world.plans, digest: world.digest })
 }
 
@@ -214,7 +214,7 @@ impl BacktestCluster {
         })
     }
 
-    fn desired(&self) -> Vec<OrderedTargetState> {
+    fn desired_states(&self) -> Vec<OrderedTargetState> {
         let of_agent = |agent: &BacktestAgent| OrderedTargetState {
             target: agent.target().clone(),
             state: agent.state(),
@@ -230,7 +230,7 @@ impl BacktestCluster {
             match pull {
                 Some((at, shard)) if at <= event && at <= until => {
                     self.pulls.remove(&(at, shard));
-                    self.pull(at, shard);
+                    self.run_agent_polls(at, shard);
                 }
                 Some(_) | None if event <= until => {
                     for news in self.committee.advance() {
@@ -242,11 +242,11 @@ impl BacktestCluster {
         }
     }
 
-    fn pull(&mut self, now: UnixMillis, shard: Shard) {
+    fn run_agent_polls(&mut self, now: UnixMillis, shard: Shard) {
         let since_begin = now.since(self.started_at);
         let mut receipts = Vec::new();
         for agent in self.agents.iter_mut().filter(|agent| agent.shard() == shard) {
-            receipts.extend(agent.pull(&self.committee.feeds(), since_begin, now));
+            receipts.extend(agent.poll_and_apply(&self.committee.feeds(), since_begin, now));
         }
         for receipt in receipts {
             self.committee.submit(receipt, now);

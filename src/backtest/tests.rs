@@ -193,9 +193,9 @@ fn scenario() -> BaselineScenario {
 #[test]
 fn the_smallest_static_pool_has_no_violations_and_a_smaller_one_has_some() {
     let world = scenario();
-    let (workers, measured) = world.smallest(100).expect("100 workers are enough");
+    let (workers, measured) = world.find_smallest_fixed_pool(100).expect("100 workers are enough");
     assert_eq!(measured.account.violation_minutes, 0);
-    assert!(world.fixed(workers - 1).account.violation_minutes > 0);
+    assert!(world.measure_fixed_pool(workers - 1).account.violation_minutes > 0);
     assert_eq!((world.mean_workers(), world.work_ms()), (5, 1_200_000));
     assert!(workers <= 4, "four workers keep up, and the allowed wait of a minute may permit fewer");
 }
@@ -203,8 +203,8 @@ fn the_smallest_static_pool_has_no_violations_and_a_smaller_one_has_some() {
 #[test]
 fn foresight_has_no_violations_and_costs_no_more_than_the_smallest_static_pool() {
     let world = scenario();
-    let (workers, smallest) = world.smallest(100).expect("100 workers are enough");
-    let foresight = world.foresight(workers).expect("there is a schedule");
+    let (workers, smallest) = world.find_smallest_fixed_pool(100).expect("100 workers are enough");
+    let foresight = world.measure_foresight(workers).expect("there is a schedule");
     assert!(foresight.is_done && foresight.account.violation_minutes == 0);
     assert!(foresight.account.worker_ms >= world.work_ms());
     assert!(foresight.account.worker_ms <= smallest.account.worker_ms);
@@ -224,7 +224,7 @@ fn target_tracking_doubles_at_once_and_waits_before_it_shrinks() {
     for moment in (1000..=900_000).step_by(1000) {
         queue.advance(moment);
         let workers = super::baseline::ScalingRule::workers(&mut rule, moment, &queue);
-        queue.order(workers);
+        queue.scale_to(workers);
         if seen.last().is_none_or(|(_, before)| *before != workers) {
             seen.push((moment, workers));
         }
@@ -267,7 +267,7 @@ fn replay_with_protocol(
             }
         }
     }
-    (commands, plans, cycle.root())
+    (commands, plans, cycle.snapshot_root_digest())
 }
 
 #[test]
@@ -288,7 +288,7 @@ fn plans_and_state_are_the_same_under_every_consensus_protocol() {
     for second in 1..=60 {
         let now = begin.plus(Millis::from_secs(second));
         let answer = PlantAnswer { now_ms: now, samples: vec![depth.clone()], ..PlantAnswer::default() };
-        committee.ingest(&answer.batch(begin), now);
+        committee.ingest(&answer.to_batch(begin), now);
         while committee.next_event_at() <= now {
             committee.advance();
         }

@@ -59,7 +59,8 @@ const WARM_UP_WINDOWS: u64 = 5;
 /// How long to wait for outstanding cycles after the last sample. A cycle that takes longer counts as missed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
-const BOUNDS: ResponseLimits = ResponseLimits { timeout: Duration::from_secs(5), body_bytes: 64 * 1024 };
+const RESPONSE_LIMITS: ResponseLimits =
+    ResponseLimits { timeout: Duration::from_secs(5), body_bytes: 64 * 1024 };
 
 /// The parameters of a control loop benchmark run.
 #[derive(Clone, Debug)]
@@ -175,12 +176,12 @@ async fn measure(
     cluster: &mut DevCluster,
     info: &ReadyInfo,
 ) -> Result<CycleBenchResults, CycleBenchError> {
-    let genesis = PolicyFile::read(&Layout::of(setting.folder.join("cluster")).genesis());
+    let genesis = PolicyFile::read(&Layout::new(setting.folder.join("cluster")).genesis());
     let genesis =
         genesis.map_err(DevError::from)?.genesis(&GenesisDefaults::default()).map_err(DevError::from)?;
     let parameters = genesis.parameters;
     if setting.one_down {
-        kill_last(setting, info)?;
+        kill_last_replica(setting, info)?;
     }
     let (client, mut seen) = (HttpClient::new(), CycleEventTimes::default());
     let first = WindowIndex::containing(clock::wall_clock(), parameters.window).next();
@@ -198,7 +199,7 @@ async fn measure(
     }
     record_events_until(cluster, &mut seen, Instant::now() + DRAIN_TIMEOUT).await;
     let [certified, logged, applied] =
-        [&seen.certified, &seen.logged, &seen.applied].map(|at| seen.since_sent(at));
+        [&seen.certified, &seen.logged, &seen.applied].map(|at| seen.latencies_since_sample(at));
     Ok(CycleBenchResults {
         one_down: setting.one_down,
         window_ms: parameters.window.as_millis(),
@@ -211,7 +212,7 @@ async fn measure(
     })
 }
 
-fn kill_last(setting: &CycleBenchConfig, info: &ReadyInfo) -> Result<(), CycleBenchError> {
+fn kill_last_replica(setting: &CycleBenchConfig, info: &ReadyInfo) -> Result<(), CycleBenchError> {
     let name = format!("r{}", setting.replicas - 1);
     let id = info.processes.get(&name).and_then(|id| i32::try_from(*id).ok());
     id.and_then(rustix::process::Pid::from_raw)
@@ -267,7 +268,7 @@ impl CycleEventTimes {
         }
     }
 
-    fn since_sent(&self, received: &BTreeMap<CycleNumber, Instant>) -> Quantiles {
+    fn latencies_since_sample(&self, received: &BTreeMap<CycleNumber, Instant>) -> Quantiles {
         let mut durations = Durations::default();
         for (cycle, at) in received {
             if let Some(sent) = self.windows.get(cycle).and_then(|window| self.sent.get(window)) {
@@ -296,7 +297,7 @@ async fn post_sample(client: &HttpClient, relay: &str, time: UnixMillis) -> Resu
         }]}],
     }]});
     let url = format!("{relay}/v1/metrics");
-    let answer = client.post(&url, "application/json", body.to_string(), BOUNDS).await?;
+    let answer = client.post(&url, "application/json", body.to_string(), RESPONSE_LIMITS).await?;
     if answer.status.is_success() {
         return Ok(());
     }
@@ -327,7 +328,7 @@ mod tests {
         // One cycle whose window has no recorded sample, and one whose window is unknown.
         seen.windows.insert(CycleNumber::new(4), WindowIndex::new(8));
         seen.applied.extend([4, 5].map(|cycle| (CycleNumber::new(cycle), start + Duration::from_secs(9))));
-        let quantiles = seen.since_sent(&seen.applied);
+        let quantiles = seen.latencies_since_sample(&seen.applied);
         assert_eq!((quantiles.count, quantiles.p50_us), (1, 12_000));
     }
 }

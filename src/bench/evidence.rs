@@ -4,7 +4,7 @@
 use serde::Serialize;
 use std::fmt;
 
-use quorate_knowledge::evidence::{VerifiedEvidence, false_signature};
+use quorate_knowledge::evidence::{VerifiedEvidence, first_invalid_signature};
 use quorate_runtime::clock::Stopwatch;
 use quorate_types::{
     Committee, CommitteeSize, Digest, Epoch, Evidence, Height, ReplicaIndex, SecretKey, SignedStatement,
@@ -86,7 +86,7 @@ impl BenchCommittee {
         let proposal =
             self.sign(offender, StatementKind::Proposal, &(view, Digest::ZERO, Digest::of(&certificates)));
         let evidence = Evidence::InvalidCertificate { offender, proposal, certificates };
-        let fold_us = self.time_verification(&evidence, false_signature(&evidence, &self.committee));
+        let fold_us = self.time_verification(&evidence, first_invalid_signature(&evidence, &self.committee));
         InvalidCertificateTimes {
             signatures: size.quorum(),
             fold_us,
@@ -97,7 +97,7 @@ impl BenchCommittee {
     fn time_verification(&self, evidence: &Evidence, index: Option<u16>) -> u64 {
         let clock = Stopwatch::start();
         for _ in 0..REPEATS {
-            VerifiedEvidence::verify_at(evidence.clone(), index, &self.committee)
+            VerifiedEvidence::verify_with_signature_index(evidence.clone(), index, &self.committee)
                 .expect("it proves an offence");
         }
         clock.elapsed().as_millis() * 1_000 / REPEATS

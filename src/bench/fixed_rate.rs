@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use crate::{
     Quantiles,
-    ingest::{BOUNDS, EndpointProcess, IngestBenchError, PROTOBUF, RequestBodies},
+    ingest::{EndpointProcess, IngestBenchError, PROTOBUF, RESPONSE_LIMITS, RequestBodies},
     quantiles::Durations,
 };
 use quorate_runtime::{clock, http::client::HttpClient};
@@ -70,7 +70,12 @@ impl fmt::Display for FixedRateBenchResults {
                 write!(f, " {share:.1} % {status} (p50 {p50:.2} ms, p99 {p99:.2} ms, max {max:.1} ms),")?;
             }
         }
-        write!(f, " {} requests without a response, peak memory {} MB", self.failed, self.peak_bytes / 1_000_000)
+        write!(
+            f,
+            " {} requests without a response, peak memory {} MB",
+            self.failed,
+            self.peak_bytes / 1_000_000
+        )
     }
 }
 
@@ -159,7 +164,7 @@ async fn post_when_due(
         let request = usize::try_from(number).unwrap_or_default();
         let body = bodies.body_at(request, clock::wall_clock()).to_vec();
         let began = Instant::now();
-        match client.post(&url, PROTOBUF, body, BOUNDS).await.map(|answer| answer.status) {
+        match client.post(&url, PROTOBUF, body, RESPONSE_LIMITS).await.map(|answer| answer.status) {
             Ok(StatusCode::OK) => sent.accepted.add(began.elapsed()),
             Ok(StatusCode::TOO_MANY_REQUESTS) => sent.rejected.add(began.elapsed()),
             Ok(status) => {

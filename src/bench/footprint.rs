@@ -105,11 +105,12 @@ async fn measure(
 ) -> Result<Vec<Footprint>, FootprintError> {
     drain_events_for(cluster, WARM_UP).await;
     let began = Instant::now();
-    let before = processes.values().map(|id| ProcessUsage::of(*id)).collect::<Result<Vec<_>, _>>()?;
+    let before =
+        processes.values().map(|id| ProcessUsage::for_process(*id)).collect::<Result<Vec<_>, _>>()?;
     drain_events_for(cluster, measure).await;
     let mut footprints = Vec::new();
     for ((process, id), before) in processes.iter().zip(before) {
-        let usage = ProcessUsage::of(*id)?;
+        let usage = ProcessUsage::for_process(*id)?;
         let busy = usage.processor.saturating_sub(before.processor);
         footprints.push(Footprint {
             process: process.clone(),

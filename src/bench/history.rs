@@ -17,7 +17,7 @@ use tokio::{
 
 use crate::{
     ProcessUsage, UsageError,
-    fleet::load::{FleetShape, HIGH_BACKLOG, backlogs},
+    fleet::load::{FleetShape, HIGH_BACKLOG, backlog_requests},
     ingest::{self, RequestBodies},
 };
 use quorate_api::{
@@ -75,7 +75,8 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(180);
 /// How many receipts are in flight at once.
 const CONNECTIONS: usize = 32;
 
-const BOUNDS: ResponseLimits = ResponseLimits { timeout: Duration::from_secs(30), body_bytes: 64 * 1024 };
+const RESPONSE_LIMITS: ResponseLimits =
+    ResponseLimits { timeout: Duration::from_secs(30), body_bytes: 64 * 1024 };
 
 /// The parameters of a history benchmark run.
 #[derive(Clone, Debug)]
@@ -189,7 +190,7 @@ fn prepare_cluster(
     setting: &HistoryBenchConfig,
     agent: &SecretKey,
 ) -> Result<(ReplicaFlags, Digest), HistoryBenchError> {
-    let policies = FleetShape::of(setting.targets).policy_file(&agent.public()) + SETTINGS;
+    let policies = FleetShape::with_pools(setting.targets).policy_file(&agent.public()) + SETTINGS;
     let address = |offset| SocketAddr::from(([127, 0, 0, 1], setting.base_port.saturating_add(offset)));
     let (layout, root, _) = create_cluster(&BootstrapConfig {
         folder: setting.directory.clone(),
@@ -245,7 +246,7 @@ impl Driver {
         mut show: impl FnMut(HistoryBenchResults),
     ) -> Result<(), HistoryBenchError> {
         let (targets, stopwatch) = (setting.targets, Stopwatch::start());
-        let mut bodies = backlogs(0..targets, 1, HIGH_BACKLOG);
+        let mut bodies = backlog_requests(0..targets, 1, HIGH_BACKLOG);
         for plans in 1..=setting.plans {
             self.round.send_replace(RoundProgress::default());
             skip_to_next_round();
@@ -257,7 +258,8 @@ impl Driver {
                     logged.len()
                 ))
             })??;
-            let ProcessUsage { resident_bytes, peak_bytes, .. } = ProcessUsage::of(std::process::id())?;
+            let ProcessUsage { resident_bytes, peak_bytes, .. } =
+                ProcessUsage::for_process(std::process::id())?;
             show(HistoryBenchResults {
                 targets,
                 plans,
@@ -304,7 +306,7 @@ impl Driver {
     async fn post_backlogs(&self, bodies: &mut RequestBodies) {
         let url = format!("{}/v1/metrics", self.url);
         // The monitor rejects points until it has caught up with a skip. This point matches no target.
-        let mut probe = backlogs(usize::MAX - 1..usize::MAX, 1, 0);
+        let mut probe = backlog_requests(usize::MAX - 1..usize::MAX, 1, 0);
         loop {
             while ingest::post(&self.client, &url, probe.body_at(0, wall_clock())).await.is_err() {
                 sleep(Duration::from_millis(10)).await;
@@ -312,7 +314,7 @@ impl Driver {
             let start = WindowIndex::containing(wall_clock(), WINDOW).close(WINDOW);
             sleep(Duration::from_millis(start.since(wall_clock()).as_millis())).await;
             let mut is_accepted = true;
-            for request in 0..bodies.requests() {
+            for request in 0..bodies.request_count() {
                 is_accepted &= ingest::post(&self.client, &url, bodies.body_at(request, start)).await.is_ok();
             }
             if is_accepted {
@@ -372,7 +374,7 @@ async fn send_receipts(
         let signature = key.sign(&pae(RECEIPT_TYPE, &body));
         let envelope = Envelope::new(RECEIPT_TYPE, body, vec![(key.public().id(), signature)]).to_json();
         loop {
-            let response = client.post(&url, "application/json", envelope.clone(), BOUNDS).await?;
+            let response = client.post(&url, "application/json", envelope.clone(), RESPONSE_LIMITS).await?;
             match response.status {
                 // A conflict means that an earlier attempt was logged.
                 StatusCode::ACCEPTED | StatusCode::CONFLICT => break,

@@ -62,7 +62,7 @@ const STREAM_START_NANOS: u64 = 1_000_000_000_000_000_000;
 
 pub(crate) const PROTOBUF: &str = "application/x-protobuf";
 
-pub(crate) const BOUNDS: ResponseLimits =
+pub(crate) const RESPONSE_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(10), body_bytes: 64 * 1024 };
 
 /// The results of decoding and counting on one thread, without HTTP.
@@ -157,22 +157,22 @@ pub(crate) struct RequestBodies(Vec<(Vec<u8>, Vec<usize>)>);
 impl RequestBodies {
     /// Builds requests that each have [`METRICS`] metrics with `points_per_metric` points.
     pub(crate) fn new(points_per_metric: usize) -> Self {
-        Self::of((0..REQUESTS).map(|request| request_of(request, points_per_metric)))
+        Self::from_requests((0..REQUESTS).map(|request| build_metrics_request(request, points_per_metric)))
     }
 
     /// Builds `requests` requests that each have [`POINTS_PER_REQUEST`] distinct series.
-    pub(crate) fn many(requests: usize) -> Self {
-        Self::of((0..requests).map(|request| request_of(request, POINTS_PER_METRIC)))
+    pub(crate) fn with_request_count(requests: usize) -> Self {
+        Self::from_requests((0..requests).map(|request| build_metrics_request(request, POINTS_PER_METRIC)))
     }
 
     /// Encodes these requests, whose points must have [`TIME_PLACEHOLDER`] as their timestamp.
-    pub(crate) fn of(requests: impl Iterator<Item = ExportMetricsServiceRequest>) -> Self {
+    pub(crate) fn from_requests(requests: impl Iterator<Item = ExportMetricsServiceRequest>) -> Self {
         let body = |request: ExportMetricsServiceRequest| {
             let bytes = request.encode_to_vec();
             let mark = TIME_PLACEHOLDER.to_le_bytes();
-            let indices =
+            let offsets =
                 (0..bytes.len() - mark.len()).filter(|at| bytes[*at..].starts_with(&mark)).collect();
-            (bytes, indices)
+            (bytes, offsets)
         };
         Self(requests.map(body).collect())
     }
@@ -183,7 +183,7 @@ impl RequestBodies {
         self
     }
 
-    pub(crate) const fn requests(&self) -> usize {
+    pub(crate) const fn request_count(&self) -> usize {
         self.0.len()
     }
 
@@ -194,10 +194,10 @@ impl RequestBodies {
 
     /// Returns the body of a request, with all timestamps set to `time`.
     pub(crate) fn body_at(&mut self, request: usize, time: UnixMillis) -> &[u8] {
-        let request = request % self.requests();
-        let (bytes, indices) = &mut self.0[request];
+        let request = request % self.request_count();
+        let (bytes, offsets) = &mut self.0[request];
         let nanos = (time.as_millis() * 1_000_000).to_le_bytes();
-        for index in indices {
+        for index in offsets {
             bytes[*index..*index + nanos.len()].copy_from_slice(&nanos);
         }
         bytes
@@ -212,7 +212,7 @@ pub(crate) fn attribute(key: &str, value: String) -> KeyValue {
     }
 }
 
-fn request_of(request: usize, points_per_metric: usize) -> ExportMetricsServiceRequest {
+fn build_metrics_request(request: usize, points_per_metric: usize) -> ExportMetricsServiceRequest {
     let metric = |number: usize| {
         let points = (0_i64..).take(points_per_metric).map(|point| NumberDataPoint {
             attributes: vec![
@@ -238,10 +238,10 @@ fn request_of(request: usize, points_per_metric: usize) -> ExportMetricsServiceR
             ..Default::default()
         }
     };
-    from_airflow((0..METRICS).map(metric).collect())
+    build_airflow_request((0..METRICS).map(metric).collect())
 }
 
-pub(crate) fn from_airflow(metrics: Vec<Metric>) -> ExportMetricsServiceRequest {
+pub(crate) fn build_airflow_request(metrics: Vec<Metric>) -> ExportMetricsServiceRequest {
     let scope_metrics = vec![ScopeMetrics { metrics, ..Default::default() }];
     let resource =
         Resource { attributes: vec![attribute("service.name", "airflow".to_owned())], ..Default::default() };
@@ -255,7 +255,10 @@ pub(crate) fn from_airflow(metrics: Vec<Metric>) -> ExportMetricsServiceRequest 
 }
 
 fn new_monitor(started_at: UnixMillis) -> Monitor {
-    Monitor::new(MonitorParameters::of(Rules::NEWEST, &Parameters::for_window(WINDOW)), started_at)
+    Monitor::new(
+        MonitorParameters::from_cluster_parameters(Rules::NEWEST, &Parameters::for_window(WINDOW)),
+        started_at,
+    )
 }
 
 /// Decodes and counts points on this thread as fast as possible. Each pass over all series is one second of
@@ -268,7 +271,7 @@ pub fn measure_decoding(measure: Duration) -> Result<DecodeBenchResults, IngestB
     let mut time = clock::wall_clock();
     let mut monitor = new_monitor(time);
     let mut open = WindowIndex::containing(time, WINDOW);
-    let (began, before) = (Instant::now(), ProcessUsage::of(process)?);
+    let (began, before) = (Instant::now(), ProcessUsage::for_process(process)?);
     let mut points = 0;
     while began.elapsed() < measure {
         for request in 0..REQUESTS {
@@ -287,11 +290,11 @@ pub fn measure_decoding(measure: Duration) -> Result<DecodeBenchResults, IngestB
             open = open.next();
         }
     }
-    let processor = ProcessUsage::of(process)?.processor.saturating_sub(before.processor);
+    let processor = ProcessUsage::for_process(process)?.processor.saturating_sub(before.processor);
     Ok(DecodeBenchResults {
         what: "decode_and_count",
         points_per_second: per_second(points, began.elapsed()),
-        processor_seconds_per_million: per_million(processor, points),
+        processor_seconds_per_million: cpu_seconds_per_million_points(processor, points),
     })
 }
 
@@ -301,7 +304,7 @@ fn per_second(points: usize, elapsed: Duration) -> f64 {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a bench's points are far below 2^52")]
-fn per_million(processor: Duration, points: usize) -> f64 {
+fn cpu_seconds_per_million_points(processor: Duration, points: usize) -> f64 {
     processor.as_secs_f64() * 1e6 / points as f64
 }
 
@@ -381,7 +384,7 @@ impl EndpointProcess {
     }
 
     pub(crate) fn usage(&self) -> Result<ProcessUsage, IngestBenchError> {
-        Ok(ProcessUsage::of(self.id)?)
+        Ok(ProcessUsage::for_process(self.id)?)
     }
 
     pub(crate) async fn stop(mut self) -> Result<(), IngestBenchError> {
@@ -411,7 +414,7 @@ pub async fn measure_endpoint(
     }
     let (began, before) = (Instant::now(), endpoint.usage()?);
     let clients: Vec<_> = (0..connections)
-        .map(|first| tokio::spawn(post_for(measure, endpoint.url.clone(), bodies.clone(), first)))
+        .map(|first| tokio::spawn(post_for_duration(measure, endpoint.url.clone(), bodies.clone(), first)))
         .collect();
     let mut durations = Durations::default();
     for client in clients {
@@ -428,7 +431,10 @@ pub async fn measure_endpoint(
         what: "door",
         connections,
         points_per_second: per_second(points, elapsed),
-        processor_seconds_per_million: per_million(after.processor.saturating_sub(before.processor), points),
+        processor_seconds_per_million: cpu_seconds_per_million_points(
+            after.processor.saturating_sub(before.processor),
+            points,
+        ),
         latency,
         peak_bytes: after.peak_bytes,
     })
@@ -445,7 +451,7 @@ pub(crate) async fn post_every_window(url: &str) -> Result<std::convert::Infalli
     }
 }
 
-async fn post_for(
+async fn post_for_duration(
     measure: Duration,
     url: String,
     mut bodies: RequestBodies,
@@ -467,7 +473,7 @@ async fn post_for(
 }
 
 pub(crate) async fn post(client: &HttpClient, url: &str, body: &[u8]) -> Result<(), IngestBenchError> {
-    let answer = client.post(url, PROTOBUF, body.to_vec(), BOUNDS).await?;
+    let answer = client.post(url, PROTOBUF, body.to_vec(), RESPONSE_LIMITS).await?;
     let response = ExportMetricsServiceResponse::decode(answer.body);
     let refused =
         response.map(|response| response.partial_success.map_or(0, |part| part.rejected_data_points));

@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::{fmt, io, time::Duration};
 use tokio::time::Instant;
 
-use crate::ingest::{BOUNDS, EndpointProcess, IngestBenchError, WINDOW};
+use crate::ingest::{EndpointProcess, IngestBenchError, RESPONSE_LIMITS, WINDOW};
 use quorate_lineage::LAG;
 use quorate_runtime::{
     clock::wall_clock,
@@ -50,7 +50,7 @@ impl fmt::Display for LineageBenchResults {
     }
 }
 
-fn templates() -> io::Result<Vec<String>> {
+fn load_event_templates() -> io::Result<Vec<String>> {
     let template = |line| {
         let mut event = serde_json::from_str::<Value>(line)?["event"].take();
         event["eventTime"] = TIME.into();
@@ -64,7 +64,8 @@ fn templates() -> io::Result<Vec<String>> {
 /// # Errors
 /// Returns [`IngestBenchError`] if the process fails or an event is not accepted.
 pub async fn measure(measure: Duration, rate: u32) -> Result<LineageBenchResults, IngestBenchError> {
-    let (templates, endpoint, client) = (templates()?, EndpointProcess::start().await?, HttpClient::new());
+    let (templates, endpoint, client) =
+        (load_event_templates()?, EndpointProcess::start().await?, HttpClient::new());
     let url = endpoint.url.replace("/v1/metrics", LINEAGE_PATHS[0]);
     let (began, before, mut events) = (Instant::now(), endpoint.usage()?, 0);
     let rounds = (0_usize..).flat_map(|round| templates.iter().map(move |template| (round, template)));
@@ -79,7 +80,7 @@ pub async fn measure(measure: Duration, rate: u32) -> Result<LineageBenchResults
             .replace(TIME, &now.to_string())
             .replace(RUN_PREFIX, &format!("{round:07x}"))
             .replace("warehouse.", &format!("warehouse{}.", round % DATABASES));
-        let answer = client.post(&url, "application/json", body, BOUNDS).await?;
+        let answer = client.post(&url, "application/json", body, RESPONSE_LIMITS).await?;
         if !serde_json::from_slice::<Value>(&answer.body).is_ok_and(|reported| reported["accepted"] == 1) {
             return Err(IngestBenchError::NotCounted(format!(
                 "an event was not accepted: the ingest endpoint responded with {}",

@@ -5,7 +5,7 @@
 use std::{fs, io, time::Duration};
 
 /// The unit of CPU time in `/proc`. It is 10 ms on every architecture that this program is built for.
-const TICK: Duration = Duration::from_millis(10);
+const CPU_TIME_UNIT: Duration = Duration::from_millis(10);
 
 /// The resource usage of a process since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,7 +45,7 @@ impl ProcessUsage {
     ///
     /// # Errors
     /// Returns [`UsageError`] if the process has exited.
-    pub fn of(process: u32) -> Result<Self, UsageError> {
+    pub fn for_process(process: u32) -> Result<Self, UsageError> {
         let stat = read(format!("/proc/{process}/stat"))?;
         let status = read(format!("/proc/{process}/status"))?;
         Self::parse(&stat.1, &status.1).map_err(|(is_stat, field)| UsageError::Form {
@@ -66,7 +66,7 @@ impl ProcessUsage {
             line.trim().strip_suffix(" kB")?.parse::<u64>().ok()
         };
         Ok(Self {
-            processor: TICK * user + TICK * kernel,
+            processor: CPU_TIME_UNIT * user + CPU_TIME_UNIT * kernel,
             resident_bytes: 1024 * kibibytes("VmRSS:").ok_or((false, "VmRSS"))?,
             peak_bytes: 1024 * kibibytes("VmHWM:").ok_or((false, "VmHWM"))?,
         })
@@ -77,6 +77,14 @@ fn read(path: String) -> Result<(String, String), UsageError> {
     match fs::read_to_string(&path) {
         Ok(text) => Ok((path, text)),
         Err(error) => Err(UsageError::Unreadable { path, error }),
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ProcessUsage {
+    pub fn of(process: u32) -> Result<Self, UsageError> {
+        Self::for_process(process)
     }
 }
 
@@ -98,7 +106,7 @@ mod tests {
 
     #[test]
     fn this_process_has_used_memory() {
-        let usage = ProcessUsage::of(std::process::id()).expect("it runs");
+        let usage = ProcessUsage::for_process(std::process::id()).expect("it runs");
         assert!(usage.resident_bytes > 0 && usage.peak_bytes >= usage.resident_bytes);
     }
 }

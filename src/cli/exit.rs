@@ -77,7 +77,7 @@ impl Failure {
 
     /// Adds a hint that suggests the next step to the user.
     #[must_use]
-    pub fn next(self, advice: impl Into<String>) -> Self {
+    pub fn with_hint(self, advice: impl Into<String>) -> Self {
         match self {
             Self::OutputClosed => Self::OutputClosed,
             Self::Told { code, error, next: _ } => Self::Told { code, error, next: Some(advice.into()) },
@@ -121,6 +121,15 @@ impl From<ReplicaClientError> for Failure {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Failure {
+    #[must_use]
+    pub fn next(self, advice: impl Into<String>) -> Self {
+        self.with_hint(advice)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{ExitCode, Failure};
@@ -130,7 +139,7 @@ mod tests {
     fn a_failure_names_its_causes_and_what_to_do_next() {
         let cause = std::io::Error::from(std::io::ErrorKind::AddrInUse);
         let error = anyhow::Error::new(cause).context("cannot listen on 127.0.0.1:4318");
-        let failure = Failure::failed(error).next("choose another port with --otlp-port");
+        let failure = Failure::failed(error).with_hint("choose another port with --otlp-port");
         assert_eq!(
             failure.to_string(),
             "cannot listen on 127.0.0.1:4318: address in use\n  next: choose another port with --otlp-port"

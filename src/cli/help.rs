@@ -19,7 +19,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
 ];
 
 /// Replaces the flat list of commands in the top-level help with [`GROUPS`].
-pub(crate) fn with_groups(command: Command) -> Command {
+pub(crate) fn group_commands_in_help(command: Command) -> Command {
     let mut template = "{about}\n\n{usage-heading} {usage}\n\n".to_owned();
     let heading = *command.get_styles().get_header();
     for (title, names) in GROUPS {
@@ -44,26 +44,31 @@ pub(crate) struct CompletionsArgs {
     shell: Shell,
 }
 
-pub(crate) fn completions(
+pub(crate) fn print_completions(
     arguments: &CompletionsArgs,
     command: &Command,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     let mut script = Vec::new();
-    clap_complete::generate(arguments.shell, &mut without_hidden(command), "quorate", &mut script);
+    clap_complete::generate(
+        arguments.shell,
+        &mut without_hidden_subcommands(command),
+        "quorate",
+        &mut script,
+    );
     output.document(script)?;
     Ok(ExitCode::Done)
 }
 
 /// Copies a command without its hidden subcommands, which the completion generators would offer.
-fn without_hidden(command: &Command) -> Command {
+fn without_hidden_subcommands(command: &Command) -> Command {
     let name = clap::builder::Str::from(command.get_name().to_owned());
     let visible = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
     Command::new(name)
         .about(command.get_about().cloned().unwrap_or_default())
         .args(command.get_arguments().cloned())
         .groups(command.get_groups().cloned())
-        .subcommands(visible.map(without_hidden))
+        .subcommands(visible.map(without_hidden_subcommands))
 }
 
 /// Write a man page for every command
@@ -75,7 +80,7 @@ pub(crate) struct ManArgs {
     out: PathBuf,
 }
 
-pub(crate) fn man(ManArgs { out }: &ManArgs, command: Command) -> Result<ExitCode, Failure> {
+pub(crate) fn write_man_pages(ManArgs { out }: &ManArgs, command: Command) -> Result<ExitCode, Failure> {
     fs::create_dir_all(out)
         .and_then(|()| clap_mangen::generate_to(command, out))
         .with_context(|| format!("cannot write the man pages to {}", out.display()))

@@ -99,7 +99,7 @@ enum CliCommand {
 pub fn main() -> ExitCode {
     // Watch the parent process first, so that this process exits with its parent even during startup.
     drop(quorate_runtime::lifecycle::watch_parent_exit());
-    let matches = help::with_groups(CommandLine::command()).try_get_matches();
+    let matches = help::group_commands_in_help(CommandLine::command()).try_get_matches();
     let line = match matches.and_then(|matches| CommandLine::from_arg_matches(&matches)) {
         Ok(line) => line,
         Err(error) => {
@@ -150,7 +150,9 @@ fn dispatch(command: CliCommand, output: CliOutput) -> Result<ExitCode, Failure>
         CliCommand::Config(arguments) => config::run(&arguments, output),
         CliCommand::Api(arguments) => api::run(&arguments, output),
         CliCommand::Debug(arguments) => debug::run(*arguments, output),
-        CliCommand::Completions(arguments) => help::completions(&arguments, &CommandLine::command(), output),
-        CliCommand::Man(arguments) => help::man(&arguments, CommandLine::command()),
+        CliCommand::Completions(arguments) => {
+            help::print_completions(&arguments, &CommandLine::command(), output)
+        }
+        CliCommand::Man(arguments) => help::write_man_pages(&arguments, CommandLine::command()),
     }
 }

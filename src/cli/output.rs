@@ -69,7 +69,7 @@ impl CliOutput {
     pub fn event<T: Display + Serialize>(self, event: &T) -> Result<(), OutputError> {
         match self.format {
             OutputFormat::Human => write_line(&mut io::stdout().lock(), event),
-            OutputFormat::Jsonl => record(&mut io::stdout().lock(), event),
+            OutputFormat::Jsonl => write_json_line(&mut io::stdout().lock(), event),
         }
     }
 
@@ -114,7 +114,7 @@ impl CliOutput {
     pub fn record<T: Serialize>(self, value: &T) -> Result<(), OutputError> {
         match self.format {
             OutputFormat::Human => Ok(()),
-            OutputFormat::Jsonl => record(&mut io::stdout().lock(), value),
+            OutputFormat::Jsonl => write_json_line(&mut io::stdout().lock(), value),
         }
     }
 
@@ -124,7 +124,7 @@ impl CliOutput {
     /// Returns [`OutputError`] if the write fails.
     pub fn document(self, text: impl AsRef<[u8]>) -> Result<(), OutputError> {
         let mut stdout = io::stdout().lock();
-        stdout.write_all(text.as_ref()).and_then(|()| stdout.flush()).map_err(classify)
+        stdout.write_all(text.as_ref()).and_then(|()| stdout.flush()).map_err(classify_write_error)
     }
 }
 
@@ -140,9 +140,9 @@ pub(crate) fn time_of_day() -> String {
 /// If so, opening `path` separately would overwrite other output. The caller must then write its result with
 /// [`CliOutput::document`] and print nothing after it.
 pub(crate) fn is_stdout(path: &Path) -> bool {
-    let index = |found: rustix::fs::Stat| (found.st_dev, found.st_ino);
-    let stdout = || rustix::fs::fstat(io::stdout()).map(index);
-    path == Path::new(STDIO_PATH) || rustix::fs::stat(path).is_ok_and(|found| stdout() == Ok(index(found)))
+    let file_id = |found: rustix::fs::Stat| (found.st_dev, found.st_ino);
+    let stdout = || rustix::fs::fstat(io::stdout()).map(file_id);
+    path == Path::new(STDIO_PATH) || rustix::fs::stat(path).is_ok_and(|found| stdout() == Ok(file_id(found)))
 }
 
 /// Returns the terminal's width in columns, or `None` if standard output is not a terminal with a known
@@ -167,16 +167,16 @@ pub(crate) fn print_parser_message(error: &clap::Error) {
 }
 
 fn write_line(writer: &mut impl Write, text: &impl Display) -> Result<(), OutputError> {
-    writeln!(writer, "{text}").and_then(|()| writer.flush()).map_err(classify)
+    writeln!(writer, "{text}").and_then(|()| writer.flush()).map_err(classify_write_error)
 }
 
-fn record(writer: &mut impl Write, value: &impl Serialize) -> Result<(), OutputError> {
+fn write_json_line(writer: &mut impl Write, value: &impl Serialize) -> Result<(), OutputError> {
     let mut bytes = serde_json::to_vec(value).map_err(OutputError::Unencodable)?;
     bytes.push(b'\n');
-    writer.write_all(&bytes).and_then(|()| writer.flush()).map_err(classify)
+    writer.write_all(&bytes).and_then(|()| writer.flush()).map_err(classify_write_error)
 }
 
-fn classify(error: io::Error) -> OutputError {
+fn classify_write_error(error: io::Error) -> OutputError {
     if error.kind() == io::ErrorKind::BrokenPipe { OutputError::Closed } else { OutputError::Failed(error) }
 }
 
@@ -194,7 +194,7 @@ impl CliOutput {
 
 #[cfg(test)]
 mod tests {
-    use super::{OutputError, record, write_line};
+    use super::{OutputError, write_json_line, write_line};
     use std::io::{self, Write};
 
     struct FailingWriter(io::ErrorKind);
@@ -211,7 +211,7 @@ mod tests {
     #[test]
     fn a_record_is_one_line_of_json() {
         let mut written = Vec::new();
-        record(&mut written, &serde_json::json!({"text": "two\nlines"}))
+        write_json_line(&mut written, &serde_json::json!({"text": "two\nlines"}))
             .expect("writing to memory cannot fail");
         assert_eq!(written, b"{\"text\":\"two\\nlines\"}\n");
     }

@@ -16,7 +16,7 @@ use std::{
 use crate::{
     GenesisDefaults, IncompleteTarget, PolicyFile, ReplaySpeed,
     key_file::{KeyFileError, generate_secret_key, read_secret_key},
-    policy_text, scaled,
+    policy_text, scale_genesis,
 };
 use quorate_consensus::limits::MIN_CHECKPOINT_INTERVAL;
 use quorate_documents::{
@@ -77,7 +77,7 @@ pub struct Layout {
 impl Layout {
     /// Creates the layout for a cluster directory.
     #[must_use]
-    pub const fn of(directory: PathBuf) -> Self {
+    pub const fn new(directory: PathBuf) -> Self {
         Self { directory }
     }
 
@@ -199,7 +199,7 @@ pub const fn check_parameters(parameters: &Parameters) -> Result<(), BootstrapEr
 }
 
 /// Returns an address that occurs twice, even if it is spelled differently. Host names are not resolved.
-pub fn shared_address<'a>(mut addresses: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub fn find_duplicate_address<'a>(mut addresses: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let mut seen = BTreeSet::new();
     addresses.find(|address| {
         let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
@@ -241,7 +241,7 @@ pub fn create_cluster_with_peers(
     agent_keys: AgentKeys,
     peers: &[String],
 ) -> Result<(Layout, VerifiedRoot, Genesis), BootstrapError> {
-    let layout = Layout::of(bootstrap.folder.clone());
+    let layout = Layout::new(bootstrap.folder.clone());
     if layout.root().exists() {
         return Err(BootstrapError::Exists { path: layout.root() });
     }
@@ -269,16 +269,16 @@ pub fn create_cluster_with_peers(
         agents.insert(target.clone(), key);
     }
     let completion = GenesisDefaults { agents, owner: Some(owner_name(0)), rules: Rules::NEWEST };
-    let genesis = scaled(&bootstrap.policies.genesis(&completion)?, bootstrap.speed);
+    let genesis = scale_genesis(&bootstrap.policies.genesis(&completion)?, bootstrap.speed);
     write(&layout.genesis(), &policy_text(&genesis))?;
     let keys = BootstrapKeys { replicas: &replicas, owners: &owners, operators: &operators };
-    let root = first_root(keys, &genesis, size, bootstrap.now);
+    let root = build_first_root(keys, &genesis, size, bootstrap.now);
     let mut envelope = None;
     for owner in &owners {
         envelope = Some(root.sign(envelope.as_ref(), owner)?);
     }
     let envelope = envelope.map_or_else(Vec::new, |envelope| envelope.to_json());
-    let root = VerifiedRoot::first(&envelope)?;
+    let root = VerifiedRoot::verify_first(&envelope)?;
     root.check_genesis(&genesis)?;
     let envelope = String::from_utf8_lossy(&envelope);
     write_directories(&layout, &bootstrap.replicas, peers, &envelope)?;
@@ -309,7 +309,7 @@ fn write_directories(
 ) -> Result<(), BootstrapError> {
     let genesis = read(layout.genesis())?;
     for (index, replica) in replicas.iter().enumerate() {
-        let own = Layout::of(layout.replica(index));
+        let own = Layout::new(layout.replica(index));
         write(&own.root(), root)?;
         write(&own.genesis(), &genesis)?;
         let file = ReplicaFile {
@@ -336,7 +336,12 @@ fn owner_name(index: usize) -> String {
     format!("owner-{index}")
 }
 
-fn first_root(keys: BootstrapKeys<'_>, genesis: &Genesis, size: CommitteeSize, now: UnixMillis) -> Root {
+fn build_first_root(
+    keys: BootstrapKeys<'_>,
+    genesis: &Genesis,
+    size: CommitteeSize,
+    now: UnixMillis,
+) -> Root {
     let BootstrapKeys { replicas, owners, operators } = keys;
     let raw = |key: &SecretKey| Digest::from_bytes(key.public().to_bytes());
     Root {
@@ -456,6 +461,15 @@ fn write(path: &Path, text: &str) -> Result<(), BootstrapError> {
 fn create_parent_directory(path: &Path) -> Result<(), BootstrapError> {
     let Some(directory) = path.parent() else { return Ok(()) };
     fs::create_dir_all(directory).map_err(|error| BootstrapError::Io { path: directory.to_owned(), error })
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Layout {
+    #[must_use]
+    pub const fn of(directory: PathBuf) -> Self {
+        Self::new(directory)
+    }
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use std::{
 };
 
 use quorate_documents::{
-    genesis::{Genesis, Template, some_names},
+    genesis::{Genesis, Template, format_truncated_names},
     policy::{ActionKind, PolicyMode, Selector, matches},
 };
 use quorate_types::TargetId;
@@ -44,7 +44,7 @@ pub struct TemplateCoverage {
 
 impl CoverageReport {
     /// Computes the coverage of `genesis` and compares it with the previous genesis, if one is given.
-    pub fn of(genesis: &Genesis, before: Option<&Genesis>) -> Self {
+    pub fn from_genesis(genesis: &Genesis, before: Option<&Genesis>) -> Self {
         let mut coverage = Self::default();
         for template in genesis.templates() {
             let name = &template.policy.name;
@@ -52,7 +52,7 @@ impl CoverageReport {
             let was = before.map_or_else(|| now.clone(), |before| covered_targets(before, name));
             let gained: Vec<TargetId> = now.difference(&was).copied().cloned().collect();
             if !was.is_empty() && gained.len() >= GROWTH_WARNING_MIN_TARGETS.max(was.len()) {
-                let (now, was, new) = (now.len(), was.len(), some_names(&gained));
+                let (now, was, new) = (now.len(), was.len(), format_truncated_names(&gained));
                 coverage.warnings.push(format!(
                     "policy {name} would cover {now} targets instead of {was}; new targets: {new}"
                 ));
@@ -110,7 +110,11 @@ fn template_warnings(template: &Template, genesis: &Genesis) -> Vec<String> {
         let why = match (all.len(), matched.len()) {
             (0, _) => "the file has no targets; `quorate targets discover` finds them".to_owned(),
             (targets, 0) => {
-                format!("{} matches none of the {targets} targets ({})", each.target, some_names(all))
+                format!(
+                    "{} matches none of the {targets} targets ({})",
+                    each.target,
+                    format_truncated_names(all)
+                )
             }
             (_, targets) => format!("`except` excludes all {targets} targets that it matches"),
         };
@@ -120,7 +124,7 @@ fn template_warnings(template: &Template, genesis: &Genesis) -> Vec<String> {
         Ok(id) => !matched.contains(&id),
         Err(_) => !matched.iter().any(|id| matches(pattern, id)),
     };
-    let idle = some_names(each.except.iter().filter(is_idle));
+    let idle = format_truncated_names(each.except.iter().filter(is_idle));
     if !idle.is_empty() {
         doubts.push(format!(
             "policy {name} has `except` entries that match none of its targets: {idle}; an entry must \
@@ -128,7 +132,7 @@ fn template_warnings(template: &Template, genesis: &Genesis) -> Vec<String> {
         ));
     }
     let asks_a_template =
-        template.policy.relies_on().any(|other| other != name && genesis.policy(other).is_none());
+        template.policy.policy_dependencies().any(|other| other != name && genesis.policy(other).is_none());
     if count > 1
         && !asks_a_template
         && !template.policy.selectors().into_iter().any(Selector::has_placeholder)
@@ -159,12 +163,12 @@ fn overlap_warnings(genesis: &Genesis) -> Vec<String> {
         }
     }
     let reported = |(policies, targets): (BTreeSet<usize>, Vec<&TargetId>)| {
-        let policies = some_names(policies.iter().map(|index| &declared[*index].0.name));
+        let policies = format_truncated_names(policies.iter().map(|index| &declared[*index].0.name));
         format!(
             "policies {policies} share {} of their targets ({}); a target gets one plan at a time, and \
              the policies are tried in this order",
             targets.len(),
-            some_names(targets)
+            format_truncated_names(targets)
         )
     };
     shared.into_iter().map(reported).collect()
@@ -176,8 +180,9 @@ impl fmt::Display for TemplateCoverage {
         write!(f, "policy {policy}: instances: {instances}, in shadow: {in_shadow}")?;
         let mut changes =
             [("new", gained), ("gone", lost)].into_iter().filter(|(_, targets)| !targets.is_empty());
-        changes
-            .try_for_each(|(word, targets)| write!(f, "; {} {word} ({})", targets.len(), some_names(targets)))
+        changes.try_for_each(|(word, targets)| {
+            write!(f, "; {} {word} ({})", targets.len(), format_truncated_names(targets))
+        })
     }
 }
 
@@ -186,5 +191,13 @@ impl fmt::Display for CoverageReport {
         let warnings = self.warnings.iter().map(|warning| format!("warning: {warning}"));
         let lines: Vec<String> = self.templates.iter().map(ToString::to_string).chain(warnings).collect();
         f.write_str(&lines.join("\n"))
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl CoverageReport {
+    pub fn of(genesis: &Genesis, before: Option<&Genesis>) -> Self {
+        Self::from_genesis(genesis, before)
     }
 }

@@ -21,7 +21,7 @@ use serde::Deserialize;
 use closings::ClosingEntry;
 pub use closings::DraftRecoveryError;
 pub use error::DraftError;
-use error::missing;
+use error::missing_part_error;
 use proof::proof_payload;
 
 use crate::{
@@ -153,7 +153,7 @@ impl Draft {
     /// Creates a draft that equals the current root except for its expiry. `addresses` lists the replicas'
     /// addresses in the root's order.
     #[must_use]
-    pub fn of(in_force: &Root, addresses: &[String], until: UnixMillis) -> Self {
+    pub fn from_root(in_force: &Root, addresses: &[String], until: UnixMillis) -> Self {
         let key = |name: &str, key| DraftKey { name: name.to_owned(), key, proof: String::new() };
         let party = |owner: &RootOwner| {
             let replicas = in_force.replicas.iter().zip(addresses).filter(|(it, _)| it.owner == owner.name);
@@ -181,7 +181,7 @@ impl Draft {
     /// first epoch, pass the rules of the genesis to this function and the result to [`Self::set_rules`].
     #[must_use]
     pub fn default_rules(in_force: Option<u32>) -> u32 {
-        let known = (Rules::OLDEST.number()..=Rules::NEWEST.number()).filter_map(Rules::numbered);
+        let known = (Rules::OLDEST.number()..=Rules::NEWEST.number()).filter_map(Rules::from_number);
         let compatible = known.filter(|rules| !rules.requires_upgraded_agents());
         compatible.map(Rules::number).fold(in_force.unwrap_or_default(), u32::max)
     }
@@ -221,7 +221,9 @@ impl Draft {
         let has = |party: &&mut DraftParty| party.replicas.iter().any(|known| known.key == replica);
         let party = self.parties.iter_mut().find(has);
         let party = party.ok_or_else(|| {
-            missing("it does not contain this replica, which may already have been replaced or removed")
+            missing_part_error(
+                "it does not contain this replica, which may already have been replaced or removed",
+            )
         })?;
         party.replicas.retain(|known| known.key != replica);
         Ok(party.name.clone())
@@ -289,7 +291,7 @@ impl Draft {
     /// such statements about other epochs.
     pub fn close(&mut self, closing: &ClosingStatement, epoch: &VerifiedRoot) {
         self.closed.retain(|known| known.can_coexist_with(closing, epoch));
-        self.closed.push(ClosingEntry::of(closing));
+        self.closed.push(ClosingEntry::from_statement(closing));
     }
 
     /// Sets the timing parameters, targets and initial policies.
@@ -317,7 +319,7 @@ impl Draft {
         let text = self
             .genesis
             .as_ref()
-            .ok_or_else(|| missing("no policy file has been added; add one with --policy"))?;
+            .ok_or_else(|| missing_part_error("no policy file has been added; add one with --policy"))?;
         Ok(PolicyFile::parse("the draft's policies", &text.policies)?.genesis(&GenesisDefaults::default())?)
     }
 
@@ -351,6 +353,11 @@ fn check_address(address: &str) -> Result<(), DraftError> {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl Draft {
+    #[must_use]
+    pub fn of(in_force: &Root, addresses: &[String], until: UnixMillis) -> Self {
+        Self::from_root(in_force, addresses, until)
+    }
+
     pub const fn agree_by(&mut self, protocol: Protocol, standby: bool) {
         self.set_protocol(protocol, standby);
     }

@@ -29,4 +29,4 @@ pub use policy_file::{
 };
 pub use policy_text::{attribute_text, policy_text};
 pub use replica::{DatabaseUrl, ReplicaConfig, ReplicaFlags};
-pub use scale::{ReplaySpeed, SpeedError, scaled};
+pub use scale::{ReplaySpeed, SpeedError, scale_genesis};

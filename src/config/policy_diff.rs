@@ -75,9 +75,9 @@ impl PolicyDiff {
     /// Computes the changes from `before` to `after`.
     #[must_use]
     pub fn between(before: &Genesis, after: &Genesis) -> Self {
-        let (old, new) = (entries(before), entries(after));
+        let (old, new) = (flatten_entries(before), flatten_entries(after));
         let all: BTreeSet<&(String, String)> = old.keys().chain(new.keys()).collect();
-        let differing = all.into_iter().filter_map(|entry| difference(entry, old.get(entry), new.get(entry)));
+        let differing = all.into_iter().filter_map(|entry| diff_entry(entry, old.get(entry), new.get(entry)));
         let (policies, others): (Vec<_>, Vec<_>) =
             differing.partition(|one| POLICY_TABLES.contains(&one.table.as_str()));
         let (beside, fixed): (Vec<_>, Vec<_>) = others
@@ -119,7 +119,7 @@ impl PolicyDiffEntry {
     }
 }
 
-fn difference(
+fn diff_entry(
     (table, name): &(String, String),
     old: Option<&BTreeMap<String, String>>,
     new: Option<&BTreeMap<String, String>>,
@@ -150,7 +150,7 @@ fn changed_order(before: &Genesis, after: &Genesis) -> Option<Vec<String>> {
     moved.then_some(after)
 }
 
-fn entries(genesis: &Genesis) -> FlattenedEntries {
+fn flatten_entries(genesis: &Genesis) -> FlattenedEntries {
     let file: toml::Table = toml::from_str(&flat_policy_text(genesis)).expect("its text is a policy file");
     let mut entries = FlattenedEntries::new();
     for (table, value) in file {

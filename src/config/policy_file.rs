@@ -22,7 +22,7 @@ use crate::values::Decimal;
 use quorate_documents::{
     genesis::{
         Genesis, GenesisError, PLAN_HISTORY_RETENTION, Parameters, check_capacity, check_detection,
-        check_fallback, check_over, some_names,
+        check_fallback, check_over_period, format_truncated_names,
     },
     plan::DecimalValue,
     policy::{
@@ -31,7 +31,7 @@ use quorate_documents::{
     },
     rules::Rules,
 };
-use quorate_plan::{WitnessError, witnessed};
+use quorate_plan::{WitnessError, check_witness_independence};
 use quorate_runtime::config_file::{ConfigError, ConfigText, DurationText};
 use quorate_types::{Millis, PublicKey, SecretKey, ShortName, TargetId};
 
@@ -122,7 +122,7 @@ impl PolicyFile {
 
     /// Returns each target that has a `seen` key, with the selectors in that key. They select the series that
     /// report the target's actual state.
-    pub fn seen(&self) -> impl Iterator<Item = (&TargetId, &[Selector])> {
+    pub fn seen_selectors(&self) -> impl Iterator<Item = (&TargetId, &[Selector])> {
         let targets = self.targets.iter().filter(|target| !target.seen.is_empty());
         targets.map(|target| (&target.id, target.seen.as_slice()))
     }
@@ -144,7 +144,7 @@ impl PolicyFile {
             format!(
                 "{targets} {} {have} no agent key in this file; `quorate init` and `quorate dev` \
                  generate one",
-                some_names(ids)
+                format_truncated_names(ids)
             )
         });
         agents.chain(self.policy_notes()).collect()
@@ -153,15 +153,16 @@ impl PolicyFile {
     /// Returns advisory notes about the policies, such as which only raise findings, and which are in shadow
     /// mode and why.
     pub fn policy_notes(&self) -> impl Iterator<Item = String> {
-        let declared = self.outline.declared();
+        let declared = self.outline.declared_policies();
         self.outline.declarations().filter_map(move |(policy, indices)| match &policy.action {
             None if matches!(policy.condition, Condition::Conservation { .. }) => None,
             None => Some(format!("policy {} has no action: it only raises findings", policy.name)),
             Some(action) => match self.check_required_witnesses(indices) {
-                Ok(()) => advice::note_for(policy, action, &declared),
-                Err(why) => {
-                    Some(format!("policy {} has medium or high risk and stays in shadow mode: {why}", policy.name))
-                }
+                Ok(()) => advice::policy_action_note(policy, action, &declared),
+                Err(why) => Some(format!(
+                    "policy {} has medium or high risk and stays in shadow mode: {why}",
+                    policy.name
+                )),
             },
         })
     }
@@ -173,7 +174,7 @@ impl PolicyFile {
         let Some(policy @ Policy { action: Some(action), .. }) = self.policies()[indices].first() else {
             return Ok(());
         };
-        witnessed(policy, action, &self.outline)
+        check_witness_independence(policy, action, &self.outline)
     }
 
     /// Builds the genesis. `completion` supplies the owners and agent keys that the file omits.
@@ -240,7 +241,7 @@ impl PolicyFileText {
         let sources = trust::check_sources(self.source, source)?;
         let mut names = BTreeMap::new();
         let mut witnesses = Vec::new();
-        let (mut policies, mut indices) = (Vec::new(), Vec::new());
+        let (mut policies, mut step_offsets) = (Vec::new(), Vec::new());
         for policy in self.policy {
             let whole = policy.span();
             let policy = policy.into_inner();
@@ -253,7 +254,7 @@ impl PolicyFileText {
             witnesses.extend(witness.map(|witness| (policies.len(), witness.span())));
             let (policy, steps) = policy.check(whole, &targets, &parameters, source)?;
             policies.push(policy);
-            indices.push(steps);
+            step_offsets.push(steps);
         }
         for conservation in self.conservation {
             let conservation = conservation.into_inner();
@@ -264,7 +265,7 @@ impl PolicyFileText {
             }
             policies.push(conservation.check(&parameters, source)?);
         }
-        expression::resolve_policy_references(&mut policies, &indices, source)?;
+        expression::resolve_policy_references(&mut policies, &step_offsets, source)?;
         for (policy, written) in witnesses {
             trust::check_witnesses(&policies[policy], &written, &policies, source)?;
         }
@@ -292,7 +293,7 @@ fn check_rules(number: &Spanned<u32>, source: ConfigText<'_>) -> Result<Rules, C
             format!("this version of quorate supports rules 1 to {newest}; omit `rules` to use the newest");
         source.error(number.span(), message)
     };
-    Rules::numbered(*number.get_ref()).ok_or_else(unknown)
+    Rules::from_number(*number.get_ref()).ok_or_else(unknown)
 }
 
 fn check_cycle(
@@ -301,11 +302,12 @@ fn check_cycle(
     source: ConfigText<'_>,
 ) -> Result<Parameters, ConfigError> {
     let Some(text) = text else {
-        return Ok(Parameters::default_times(rules, DEFAULT_WINDOW));
+        return Ok(Parameters::defaults_for_rules(rules, DEFAULT_WINDOW));
     };
     let span = text.span();
     let text = text.get_ref();
-    let defaults = Parameters::default_times(rules, text.window.map_or(DEFAULT_WINDOW, |window| window.0));
+    let defaults =
+        Parameters::defaults_for_rules(rules, text.window.map_or(DEFAULT_WINDOW, |window| window.0));
     let or = |given: Option<DurationText>, default| given.map_or(default, |given| given.0);
     let parameters = Parameters {
         window: defaults.window,
@@ -371,7 +373,7 @@ impl PolicyText {
         check_capacity(&policy)
             .and_then(|()| check_detection(&policy))
             .and_then(|()| check_fallback(&policy))
-            .and_then(|()| check_over(&policy))
+            .and_then(|()| check_over_period(&policy))
             .map_err(|why| source.error(name.span(), why))?;
         Ok((policy, offsets))
     }
@@ -440,14 +442,14 @@ fn check_series(series: SeriesText, source: ConfigText<'_>) -> Result<Selector, 
 
 /// Validates a fraction from 0.001 to 1 and returns it in thousandths.
 fn check_fraction(key: &str, share: &Spanned<Decimal>, source: ConfigText<'_>) -> Result<u32, ConfigError> {
-    thousandths(share.get_ref()).filter(|milli| (1..=1000).contains(milli)).ok_or_else(|| {
+    to_thousandths(share.get_ref()).filter(|milli| (1..=1000).contains(milli)).ok_or_else(|| {
         let message =
             format!("`{key}` must be a fraction from 0.001 to 1, with at most three decimal places");
         source.error(share.span(), message)
     })
 }
 
-fn thousandths(number: &Decimal) -> Option<u32> {
+fn to_thousandths(number: &Decimal) -> Option<u32> {
     number.0.times(1000).to_i64().and_then(|milli| u32::try_from(milli).ok())
 }
 
@@ -538,7 +540,7 @@ fn check_when(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<Conditi
             "`until` must be on the healthy side of the threshold: less than `above`, or more than `below`";
         return Err(source.error(until.span(), message));
     }
-    if [enter, leave].iter().any(|bound| DecimalValue::exactly(*bound, "").is_none()) {
+    if [enter, leave].iter().any(|bound| DecimalValue::from_quantity_exact(*bound, "").is_none()) {
         return Err(
             source.error(whole, "a threshold has more than 18 digits, the most that a plan can store")
         );
@@ -553,7 +555,7 @@ fn check_intervals(
     intervals: &Spanned<Decimal>,
     source: ConfigText<'_>,
 ) -> Result<u32, ConfigError> {
-    thousandths(intervals.get_ref()).filter(|milli| (1000..=1_000_000).contains(milli)).ok_or_else(|| {
+    to_thousandths(intervals.get_ref()).filter(|milli| (1000..=1_000_000).contains(milli)).ok_or_else(|| {
         let message = format!(
             "`{key}` is a multiple of the series' usual sample interval and must be 1 to 1000, with at \
                  most three decimal places"
@@ -582,6 +584,10 @@ mod trust;
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl PolicyFile {
+    pub fn seen(&self) -> impl Iterator<Item = (&TargetId, &[Selector])> {
+        self.seen_selectors()
+    }
+
     pub fn genesis_beside(&self, known: &Genesis) -> Result<Genesis, IncompleteTarget> {
         self.genesis_with_defaults_from(known)
     }

@@ -342,13 +342,13 @@ fn http_address(
     match (flag, file) {
         (None, None) => Ok(None),
         (Some(address), _) => {
-            let allowed = listener.allows(address);
+            let allowed = listener.check_address(address);
             allowed.map_err(|error| ConfigError::of_file("--http", error.to_string()))?;
             Ok(Some(address))
         }
         (None, Some(spanned)) => {
             let (span, address) = (spanned.span(), spanned.into_inner());
-            listener.allows(address).map_err(|error| source.error(span, format!("http: {error}")))?;
+            listener.check_address(address).map_err(|error| source.error(span, format!("http: {error}")))?;
             Ok(Some(address))
         }
     }

@@ -77,13 +77,13 @@ impl std::str::FromStr for ReplaySpeed {
 /// # Panics
 /// Panics if the genesis has more policies than are allowed.
 #[must_use]
-pub fn scaled(genesis: &Genesis, speed: ReplaySpeed) -> Genesis {
+pub fn scale_genesis(genesis: &Genesis, speed: ReplaySpeed) -> Genesis {
     let mut scaled = genesis.clone();
-    scaled.parameters = scaled_parameters(&genesis.parameters, speed);
+    scaled.parameters = scale_parameters(&genesis.parameters, speed);
     for target in &mut scaled.targets {
         target.cooldown = speed.shorten(target.cooldown);
     }
-    let mut policies = genesis.declared();
+    let mut policies = genesis.declared_policies();
     for policy in &mut policies {
         policy.over = policy.over.map(|over| speed.shorten(over));
         match &mut policy.condition {
@@ -126,7 +126,7 @@ pub fn scaled(genesis: &Genesis, speed: ReplaySpeed) -> Genesis {
     scaled.with_policies(&policies).expect("scaling durations does not change the set of instances")
 }
 
-fn scaled_parameters(parameters: &Parameters, speed: ReplaySpeed) -> Parameters {
+fn scale_parameters(parameters: &Parameters, speed: ReplaySpeed) -> Parameters {
     // A minimum never makes a duration longer than its unscaled value.
     let with_floor = |span: Millis, least: Millis| speed.shorten(span).max(least.min(span));
     let window = speed.shorten(parameters.window);

@@ -37,7 +37,7 @@ use quorate_types::{
 
 /// The minimum capacity per document kind. It limits both the documents that are collecting endorsements and
 /// each peer's buffered early endorsements. Large clusters use a higher capacity, see
-/// [`EndorsementCollector::expect`].
+/// [`EndorsementCollector::set_documents_per_cycle`].
 const MIN_CAPACITY: usize = 512;
 
 /// The maximum number of documents per target, shard or policy for which endorsements are collected at once.
@@ -123,7 +123,7 @@ impl Endorsement {
     }
 
     /// Returns the endorsement's signature over only its subject and digest, together with the signed bytes.
-    fn signed_pledge(&self, committee: &Committee) -> SignedStatement {
+    fn signed_digest_statement(&self, committee: &Committee) -> SignedStatement {
         let bytes = pledge_bytes(committee, &self.subject, self.digest);
         SignedStatement { bytes, signature: self.pledge }
     }
@@ -252,7 +252,7 @@ impl EndorsementCollector {
     }
 
     /// Sets the capacity to hold two control cycles, each with `documents` documents per kind.
-    pub fn expect(&mut self, documents: usize) {
+    pub fn set_documents_per_cycle(&mut self, documents: usize) {
         self.capacity = MIN_CAPACITY.max(2 * documents);
     }
 
@@ -333,7 +333,7 @@ impl EndorsementCollector {
         for early in waiting {
             // A buffered endorsement with an invalid signature is dropped, just like one that arrives later.
             // The error is discarded here.
-            output.extend(self.count(early).unwrap_or_default());
+            output.extend(self.count_endorsement(early).unwrap_or_default());
         }
         output.extend(self.certify(subject));
         output
@@ -359,7 +359,7 @@ impl EndorsementCollector {
         if known == Some(&endorsement) {
             return Ok(Vec::new());
         }
-        let pledged = endorsement.signed_pledge(&self.committee);
+        let pledged = endorsement.signed_digest_statement(&self.committee);
         let key = self.committee.key(from);
         if key.is_none_or(|key| key.verify(&pledged.bytes, &pledged.signature).is_err()) {
             return Err(EndorsementError::BadSignature(from));
@@ -367,20 +367,21 @@ impl EndorsementCollector {
         if let Some(known) = known
             && known.digest != endorsement.digest
         {
-            let evidence = Evidence::contradiction(from, known.signed_pledge(&self.committee), pledged);
+            let evidence =
+                Evidence::contradiction(from, known.signed_digest_statement(&self.committee), pledged);
             let proven = self.proven.entry(from).or_default();
             let is_new = proven.len() < MAX_PROVEN_PER_PEER && proven.insert(endorsement.subject.clone());
             let mut output: Vec<_> = is_new.then_some(Certification::Proven(evidence)).into_iter().collect();
             // The first endorsement is kept. The second is reported like any other that differs from the
             // local document.
             if self.open.contains_key(&endorsement.subject) {
-                output.extend(self.count(endorsement)?);
+                output.extend(self.count_endorsement(endorsement)?);
             }
             return Ok(output);
         }
         if self.open.contains_key(&endorsement.subject) {
             let subject = endorsement.subject.clone();
-            let mut output = self.count(endorsement)?;
+            let mut output = self.count_endorsement(endorsement)?;
             output.extend(self.certify(&subject));
             return Ok(output);
         }
@@ -407,7 +408,7 @@ impl EndorsementCollector {
     /// Records that this replica has derived all plans up to `cycle`, including shadow-mode plans.
     /// Endorsements for those cycles that are still buffered match no local document, so they are reported as
     /// [`Certification::Contradicted`].
-    pub fn settle_plans(&mut self, cycle: u64) -> Vec<Certification> {
+    pub fn mark_plans_derived_through(&mut self, cycle: u64) -> Vec<Certification> {
         self.settled_cycle = self.settled_cycle.max(cycle);
         self.shrink(SubjectKind::Plan);
         self.shrink(SubjectKind::Advice);
@@ -560,7 +561,7 @@ impl EndorsementCollector {
     /// Returns this replica's endorsements that a reconnecting peer may have missed: those for the newest
     /// documents of each kind, and all those from the newest control cycle.
     #[must_use]
-    pub fn own(&self) -> Vec<Endorsement> {
+    pub fn own_recent_endorsements(&self) -> Vec<Endorsement> {
         const NEWEST_PER_KIND: usize = 32;
         let newest = |kind| {
             let of_kind = self.open.iter().rev().filter(move |(subject, _)| subject.kind == kind);
@@ -579,7 +580,10 @@ impl EndorsementCollector {
             .collect()
     }
 
-    fn count(&mut self, endorsement: Endorsement) -> Result<Vec<Certification>, EndorsementError> {
+    fn count_endorsement(
+        &mut self,
+        endorsement: Endorsement,
+    ) -> Result<Vec<Certification>, EndorsementError> {
         let Some(open) = self.open.get_mut(&endorsement.subject) else { return Ok(Vec::new()) };
         let signer = endorsement.signer;
         open.first_endorsements.entry(signer).or_insert_with(|| Box::new(endorsement.clone()));
@@ -629,6 +633,19 @@ impl EndorsementCollector {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl EndorsementCollector {
+    pub fn expect(&mut self, documents: usize) {
+        self.set_documents_per_cycle(documents);
+    }
+
+    pub fn settle_plans(&mut self, cycle: u64) -> Vec<Certification> {
+        self.mark_plans_derived_through(cycle)
+    }
+
+    #[must_use]
+    pub fn own(&self) -> Vec<Endorsement> {
+        self.own_recent_endorsements()
+    }
+
     #[must_use]
     pub const fn room(&self) -> usize {
         self.capacity()
@@ -679,7 +696,7 @@ mod tests {
             .0
     }
 
-    fn certified(output: &[Certification]) -> bool {
+    fn contains_certificate(output: &[Certification]) -> bool {
         output.iter().any(|one| matches!(one, Certification::Certified { .. }))
     }
 
@@ -693,7 +710,7 @@ mod tests {
         let (_, output) = collector
             .endorse(&subject(), TYPE, b"plan".to_vec(), &keys()[0])
             .expect("the subject has not been endorsed before");
-        assert!(!certified(&output), "only two of the three required signatures are present");
+        assert!(!contains_certificate(&output), "only two of the three required signatures are present");
         let output = collector
             .receive(ReplicaIndex::new(2), endorsement_of(2, b"plan"))
             .expect("the endorsement is accepted");
@@ -728,7 +745,7 @@ mod tests {
         let output = collector
             .receive(ReplicaIndex::new(3), endorsement_of(3, b"plan"))
             .expect("the endorsement is accepted");
-        assert!(certified(&output));
+        assert!(contains_certificate(&output));
     }
 
     #[test]
@@ -809,7 +826,7 @@ mod tests {
     }
 
     #[test]
-    fn conflicting_pledges_are_evidence_with_or_without_a_local_document() {
+    fn conflicting_endorsements_are_evidence_with_or_without_a_local_document() {
         let offender = vec![ReplicaIndex::new(1)];
         for knows in [true, false] {
             assert_eq!(proven_offenders(knows, &[b"plan", b"plan"]), [], "a duplicate is not evidence");
@@ -828,7 +845,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endorsement_without_a_valid_pledge_is_rejected() {
+    fn an_endorsement_without_a_valid_signature_over_its_digest_is_rejected() {
         let mut collector = EndorsementCollector::new(committee(), ReplicaIndex::new(0));
         let _ = collector.endorse(&subject(), TYPE, b"plan".to_vec(), &keys()[0]);
         let endorsement = endorsement_of(1, b"plan");

@@ -190,7 +190,7 @@ pub mod testing;
 
 pub use chain::{
     block::{Block, ConsensusBlockHeader, Payload},
-    command::{Command, CommandError, read_batch, weight},
+    command::{Command, CommandError, page_memory_bytes, read_batch},
     tree::CommittedBlock,
 };
 pub use checkpoints::{

@@ -243,7 +243,7 @@ impl LocalCommittee {
                     let above = self.committed[to.as_usize()].0.iter();
                     let above = above.filter(|committed| committed.block.height() > request.above);
                     let blocks = above.take(MAX_FETCHED_BLOCKS).cloned().collect();
-                    let answer = PeerAnswer::of(self.committee.protocol(), blocks).into_message();
+                    let answer = PeerAnswer::from_blocks(self.committee.protocol(), blocks).into_message();
                     answer.into_iter().for_each(|answer| self.send(to, peer, &answer));
                 }
                 // There is no journal or application here, so nothing needs to be written or checkpointed.

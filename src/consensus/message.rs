@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::{
     chain::{
-        block::{Block, bounded_list},
+        block::{Block, read_bounded_list},
         command::Command,
     },
     checkpoints::{
@@ -211,17 +211,17 @@ pub struct Chunks {
 }
 
 fn read_chunks<R: io::Read>(reader: &mut R) -> io::Result<Vec<ProvenChunk>> {
-    bounded_list(reader, MAX_SENT_CHUNKS)
+    read_bounded_list(reader, MAX_SENT_CHUNKS)
 }
 
 fn read_commands<R: io::Read>(reader: &mut R) -> io::Result<Vec<Command>> {
-    bounded_list(reader, MAX_GOSSIP_COMMANDS)
+    read_bounded_list(reader, MAX_GOSSIP_COMMANDS)
 }
 
 fn read_command_digests<R: io::Read>(reader: &mut R) -> io::Result<Vec<Digest>> {
-    bounded_list(reader, MAX_GOSSIP_COMMANDS)
+    read_bounded_list(reader, MAX_GOSSIP_COMMANDS)
 }
 
 fn read_blocks<R: io::Read>(reader: &mut R) -> io::Result<Vec<Arc<Block>>> {
-    bounded_list(reader, MAX_FETCHED_BLOCKS)
+    read_bounded_list(reader, MAX_FETCHED_BLOCKS)
 }

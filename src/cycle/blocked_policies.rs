@@ -10,7 +10,7 @@ use quorate_documents::{
     reading::IndicatorReading,
 };
 use quorate_knowledge::fold::ReplicatedState;
-use quorate_monitor::{Arrival, Catalog};
+use quorate_monitor::{Catalog, MissingValueDiagnosis};
 use quorate_plan::{HoldReason, MAX_CONSECUTIVE_FAILURES, PlanningReport, PolicyReport};
 
 /// The reason label ([`BlockedPolicy::by`]) for a policy that has never read a value.
@@ -41,13 +41,13 @@ pub struct BlockedPolicy {
 
 /// Returns whether the reason label `by` means that the policy currently cannot detect its symptom.
 #[must_use]
-pub fn is_blind(by: &str) -> bool {
+pub fn prevents_detection(by: &str) -> bool {
     [UNUSABLE, UNDECIDED].contains(&by)
 }
 
 /// Lists all blocked policies after a control cycle.
 #[must_use]
-pub fn all(
+pub fn list_blocked_policies(
     report: &PlanningReport,
     cycle: &Cycle,
     visibility: &TelemetryProblemTracker,
@@ -59,17 +59,17 @@ pub fn all(
         by,
         detail,
     });
-    let halted = cycle.state().halts().iter().map(|(policy, halt)| BlockedPolicy {
+    let halted = cycle.state().halted_templates().iter().map(|(policy, halt)| BlockedPolicy {
         policy: policy.clone(),
         by: HALTED,
         detail: HoldReason::Halted { since: halt.since, targets: halt.targets.clone() }.to_string(),
     });
-    let unseen =
-        without_data(report).map(|status| explain_unseen(status, genesis, visibility.readings(), catalog));
+    let unseen = policies_without_data(report)
+        .map(|status| explain_missing_series(status, genesis, visibility.readings(), catalog));
     halted
         .chain(unseen)
-        .chain(undecided(genesis, visibility, catalog))
-        .chain(failing(cycle.state()))
+        .chain(undecided_policies(genesis, visibility, catalog))
+        .chain(repeatedly_failing_policies(cycle.state()))
         .chain(learning)
         .collect()
 }
@@ -77,7 +77,7 @@ pub fn all(
 /// Lists the policies that had no data to evaluate in a control cycle. A policy with `for_each` is listed
 /// only if it had no data for any of its targets. For example, most Airflow DAGs have never failed and so
 /// have no failure series, which should not raise an alert.
-pub fn without_data(report: &PlanningReport) -> impl Iterator<Item = BlockedPolicy> {
+pub fn policies_without_data(report: &PlanningReport) -> impl Iterator<Item = BlockedPolicy> {
     fn declared_name(line: &PolicyReport) -> &str {
         split_instance_name(&line.policy).map_or(line.policy.as_str(), |(template, _)| template)
     }
@@ -91,7 +91,7 @@ pub fn without_data(report: &PlanningReport) -> impl Iterator<Item = BlockedPoli
 }
 
 /// Lists the policies that are suspended because too many of their plans in a row made things worse.
-pub fn failing(state: &ReplicatedState) -> impl Iterator<Item = BlockedPolicy> {
+pub fn repeatedly_failing_policies(state: &ReplicatedState) -> impl Iterator<Item = BlockedPolicy> {
     let targets = (0..state.genesis().targets.len()).filter_map(|index| state.target(index));
     let records = targets.flat_map(|target| &target.records);
     records.filter(|(_, record)| record.failures_in_a_row >= MAX_CONSECUTIVE_FAILURES).map(
@@ -105,7 +105,7 @@ pub fn failing(state: &ReplicatedState) -> impl Iterator<Item = BlockedPolicy> {
 
 /// For a policy that has never read a value, replaces the generic description with one of the samples that
 /// did arrive. `readings` are the indicator values of the newest closed window.
-fn explain_unseen(
+fn explain_missing_series(
     mut status: BlockedPolicy,
     genesis: &Genesis,
     readings: &[IndicatorReading],
@@ -119,7 +119,7 @@ fn explain_unseen(
     else {
         return status;
     };
-    let indicators = std::iter::once(&policy.indicator).chain(policy.condition.further_indicators());
+    let indicators = std::iter::once(&policy.indicator).chain(policy.condition.additional_indicators());
     let mut unseen = indicators.zip(genesis.readings_of(index, readings));
     let Some((indicator, _)) =
         unseen.find(|(_, reading)| matches!(reading, IndicatorReading::NoSamples { since: None, .. }))
@@ -128,12 +128,14 @@ fn explain_unseen(
     };
     let name = indicator.selector.name.escape_debug();
     match catalog.explain(indicator) {
-        Arrival::Nothing => status.detail = format!("no samples of its series {name} have been received"),
-        Arrival::Pending(_) if matches!(policy.condition, Condition::Inactivity { .. }) => {
+        MissingValueDiagnosis::Nothing => {
+            status.detail = format!("no samples of its series {name} have been received");
+        }
+        MissingValueDiagnosis::Pending(_) if matches!(policy.condition, Condition::Inactivity { .. }) => {
             status.detail = format!("samples of {name} are arriving, but the value has not increased yet");
         }
-        Arrival::Pending(detail) => status.detail = detail,
-        Arrival::Unusable(detail) => {
+        MissingValueDiagnosis::Pending(detail) => status.detail = detail,
+        MissingValueDiagnosis::Unusable(detail) => {
             (status.by, status.detail) = (UNUSABLE, detail);
         }
     }
@@ -142,13 +144,13 @@ fn explain_unseen(
 
 /// Lists the policies whose current reading is inconclusive, and those whose threshold cannot be evaluated
 /// with the histogram's bucket boundaries.
-fn undecided(
+fn undecided_policies(
     genesis: &Genesis,
     visibility: &TelemetryProblemTracker,
     catalog: &Catalog,
 ) -> Vec<BlockedPolicy> {
     let status = |policy: &str, by, detail| BlockedPolicy { policy: policy.to_owned(), by, detail };
-    let now = visibility.undecided().map(|(policy, why)| {
+    let now = visibility.undecided_policies().map(|(policy, why)| {
         let detail = match why {
             UndecidedReason::Unknown => {
                 "its reading is unknown, because samples of its source may be missing or reach too few replicas"
@@ -159,7 +161,8 @@ fn undecided(
         status(policy, UNDECIDED, detail)
     });
     let always = genesis.declarations().filter_map(|(declared, indices)| {
-        let detail = catalog.undecidable(genesis.policies[indices].first()?, genesis.rules)?;
+        let detail =
+            catalog.explain_undecidable_threshold(genesis.policies[indices].first()?, genesis.rules)?;
         Some(status(&declared.name, INSIDE_BUCKET, detail))
     });
     now.chain(always).collect()

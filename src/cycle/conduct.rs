@@ -46,9 +46,9 @@ impl Cycle {
 
     /// Returns the leader timeout adjustments that consensus should apply in the current state.
     #[must_use]
-    pub fn caution(&self) -> TimerAdjustment {
+    pub fn timer_adjustment(&self) -> TimerAdjustment {
         self.state.conduct().map_or_else(TimerAdjustment::default, |conduct| TimerAdjustment {
-            distrusted: conduct.in_force(ConductResponse::LessInfluence),
+            distrusted: conduct.replicas_under_response(ConductResponse::LessInfluence),
             halves_timer: conduct.settings().respond && conduct.threat_level().halves_timer(),
         })
     }
@@ -57,6 +57,11 @@ impl Cycle {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl Cycle {
+    #[must_use]
+    pub fn caution(&self) -> TimerAdjustment {
+        self.timer_adjustment()
+    }
+
     pub fn testify(&mut self, window: WindowIndex, observed: &ConductCounts) {
         self.submit_conduct_statement(window, observed);
     }

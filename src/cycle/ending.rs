@@ -89,8 +89,8 @@ pub enum EndingError {
 impl Cycle {
     /// Returns the end-of-epoch information for consensus if `last` ended the epoch.
     #[must_use]
-    pub fn end_with(&self, last: &CommittedBlock) -> Option<EpochEnd> {
-        let heirs = ContinuingMembers::of(&self.committee, self.state.next_root()?.committee());
+    pub fn epoch_end_at_block(&self, last: &CommittedBlock) -> Option<EpochEnd> {
+        let heirs = ContinuingMembers::from_committees(&self.committee, self.state.next_root()?.committee());
         Some(EpochEnd { last: last.clone(), heirs })
     }
 }
@@ -99,33 +99,33 @@ impl EpochEndProof {
     /// Extracts the proof from a checkpoint record. Returns `None` unless that checkpoint ends its epoch. The
     /// checkpoint that an epoch starts from also gives `None`.
     #[must_use]
-    pub fn of(base: &CheckpointRecord) -> Option<Self> {
+    pub fn from_checkpoint_record(base: &CheckpointRecord) -> Option<Self> {
         if base.checkpoint.checkpoint().view == View::ZERO {
             return None;
         }
         let next = end_chunk(&base.snapshot)?;
         let leaves: Vec<_> = base.snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect();
-        let proof = InclusionProof::of(&leaves, 0)?;
+        let proof = InclusionProof::for_leaf(&leaves, 0)?;
         let next = ProvenChunk { bytes: Arc::clone(next), proof };
         Some(Self::Certified { last: Box::new(base.checkpoint.clone()), next })
     }
 
     /// Encodes the first chunk of an epoch's final state, which holds the envelope of the next root.
     #[must_use]
-    pub fn chunk(next: Vec<u8>) -> Vec<u8> {
+    pub fn encode_next_root_chunk(next: Vec<u8>) -> Vec<u8> {
         encode_end_chunk(next)
     }
 
     /// Returns the envelope of the next root in this chunk, exactly as it was committed. Returns `None` for
     /// any other chunk.
     #[must_use]
-    pub fn next_in(mut chunk: &[u8]) -> Option<Vec<u8>> {
+    pub fn decode_next_root_chunk(mut chunk: &[u8]) -> Option<Vec<u8>> {
         take_next_root(&mut chunk).ok().flatten()
     }
 
     /// Creates the proof for an epoch that lost its quorum, from the recovery root.
     #[must_use]
-    pub fn lost(next: &VerifiedRoot) -> Self {
+    pub fn from_recovery_root(next: &VerifiedRoot) -> Self {
         Self::Lost { next: next.envelope().to_json() }
     }
 
@@ -137,12 +137,12 @@ impl EpochEndProof {
     pub fn verify(&self, root: &VerifiedRoot) -> Result<VerifiedRoot, EndingError> {
         let next = match self {
             Self::Certified { last, next } => verify_certified_end(root, last, next)?,
-            Self::Lost { next } => VerifiedRoot::following(root.as_predecessor(), next)?,
+            Self::Lost { next } => VerifiedRoot::verify_successor(root.as_predecessor(), next)?,
         };
         if matches!(self, Self::Lost { .. }) != next.root().recovery.is_some() {
             return Err(EndingError::NotAnEnd);
         }
-        if let Some(rules) = next.root().rules.filter(|rules| Rules::numbered(*rules).is_none()) {
+        if let Some(rules) = next.root().rules.filter(|rules| Rules::from_number(*rules).is_none()) {
             return Err(EndingError::NewerRules { epoch: next.committee().epoch(), rules });
         }
         Ok(next)
@@ -161,10 +161,43 @@ fn verify_certified_end(
     if !next.is_chunk_of(&checkpoint.state, 0) {
         return Err(EndingError::NotAnEnd);
     }
-    let next = EpochEndProof::next_in(&next.bytes).ok_or(EndingError::NotAnEnd)?;
-    let next = VerifiedRoot::following(root.as_predecessor(), &next)?;
-    if !ContinuingMembers::of(committee, next.committee()).have_signed(&last.get().certificate) {
+    let next = EpochEndProof::decode_next_root_chunk(&next.bytes).ok_or(EndingError::NotAnEnd)?;
+    let next = VerifiedRoot::verify_successor(root.as_predecessor(), &next)?;
+    if !ContinuingMembers::from_committees(committee, next.committee()).have_signed(&last.get().certificate) {
         return Err(EndingError::NoHeirs(committee.epoch()));
     }
-    Ok(next.with_origin(checkpoint.state.ends_at(checkpoint.height)))
+    Ok(next.with_origin(checkpoint.state.to_epoch_origin(checkpoint.height)))
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Cycle {
+    #[must_use]
+    pub fn end_with(&self, last: &CommittedBlock) -> Option<EpochEnd> {
+        self.epoch_end_at_block(last)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl EpochEndProof {
+    #[must_use]
+    pub fn of(base: &CheckpointRecord) -> Option<Self> {
+        Self::from_checkpoint_record(base)
+    }
+
+    #[must_use]
+    pub fn chunk(next: Vec<u8>) -> Vec<u8> {
+        Self::encode_next_root_chunk(next)
+    }
+
+    #[must_use]
+    pub fn next_in(chunk: &[u8]) -> Option<Vec<u8>> {
+        Self::decode_next_root_chunk(chunk)
+    }
+
+    #[must_use]
+    pub fn lost(next: &VerifiedRoot) -> Self {
+        Self::from_recovery_root(next)
+    }
 }

@@ -62,7 +62,7 @@ impl EpochChain {
 
     /// Returns the encoded [`EpochEndProof`] of each earlier epoch.
     #[must_use]
-    pub const fn endings(&self) -> &BTreeMap<Epoch, Vec<u8>> {
+    pub const fn epoch_end_proofs(&self) -> &BTreeMap<Epoch, Vec<u8>> {
         &self.endings
     }
 
@@ -74,7 +74,7 @@ impl EpochChain {
     ///
     /// # Errors
     /// Returns [`EndingError`] if the proof is rejected. The chain is then unchanged.
-    pub fn follow(&mut self, bytes: &[u8], progress: EpochProgress) -> Result<(), EndingError> {
+    pub fn advance_epoch(&mut self, bytes: &[u8], progress: EpochProgress) -> Result<(), EndingError> {
         let ending: EpochEndProof = borsh::from_slice(bytes).map_err(|_| EndingError::NotAnEnd)?;
         let (epoch, next) = (self.epoch(), ending.verify(self.roots.newest())?);
         if let Some(recovery) =
@@ -94,7 +94,8 @@ impl EpochChain {
     /// Returns a key's role in the newest epoch.
     #[must_use]
     pub fn role(&self, key: &PublicKey) -> EpochRole {
-        let was_member = || self.roots.former().iter().any(|root| root.committee().index_of(key).is_some());
+        let was_member =
+            || self.roots.earlier_roots().iter().any(|root| root.committee().index_of(key).is_some());
         match self.roots.newest().committee().index_of(key) {
             Some(index) => EpochRole::Member(index),
             None if was_member() => EpochRole::Former,
@@ -105,7 +106,7 @@ impl EpochChain {
     /// Returns the keys of all replicas that have left.
     #[must_use]
     pub fn former_members(&self) -> Vec<PublicKey> {
-        let earlier = self.roots.former().iter().flat_map(|root| root.committee().iter());
+        let earlier = self.roots.earlier_roots().iter().flat_map(|root| root.committee().iter());
         let mut keys: Vec<_> =
             earlier.map(|(_, key)| *key).filter(|key| self.role(key) == EpochRole::Former).collect();
         keys.sort_unstable_by_key(PublicKey::id);
@@ -135,10 +136,10 @@ impl EpochChain {
     /// epoch's committee.
     #[must_use]
     pub fn cycle_config(&self, epoch: Epoch, genesis: &Genesis, key: &SecretKey) -> Option<CycleConfig> {
-        let root = self.roots.of(epoch)?;
+        let root = self.roots.for_epoch(epoch)?;
         let me = root.committee().index_of(&key.public())?;
         let before = |other: &&Arc<VerifiedRoot>| other.committee().epoch() < epoch;
-        let rules = root.root().rules.and_then(Rules::numbered).unwrap_or(genesis.rules);
+        let rules = root.root().rules.and_then(Rules::from_number).unwrap_or(genesis.rules);
         let roots = self.roots.iter().filter(|other| other.committee().epoch() <= epoch);
         let parameters =
             roots.fold(EpochParameters::default(), |newer, root| newer.or(root.root().parameters));
@@ -147,10 +148,10 @@ impl EpochChain {
         let genesis =
             if epoch > Epoch::new(1) { genesis.clone().without_policies() } else { genesis.clone() };
         Some(CycleConfig {
-            genesis: Genesis { rules, ..genesis }.with(parameters),
+            genesis: Genesis { rules, ..genesis }.with_epoch_parameters(parameters),
             committee: Arc::new(root.committee().clone()),
             operators: root.operators().clone(),
-            former: self.roots.former().iter().filter(before).cloned().collect(),
+            former: self.roots.earlier_roots().iter().filter(before).cloned().collect(),
             me,
             key: key.clone(),
         })
@@ -183,7 +184,7 @@ mod tests {
         policy.condition = Condition::Conservation { outflow, stock, tolerance: Quantity::ZERO, over };
         let genesis = Genesis {
             rules: Rules::NEWEST,
-            parameters: Parameters::default_times(Rules::NEWEST, Millis::from_secs(10)),
+            parameters: Parameters::defaults_for_rules(Rules::NEWEST, Millis::from_secs(10)),
             targets: Vec::new(),
             sources: Vec::new(),
             policies: vec![policy],
@@ -191,12 +192,15 @@ mod tests {
         };
         let window = Some(Millis::from_secs(600));
         let parameters = EpochParameters { window, ..EpochParameters::default() };
-        assert!(genesis.check().is_ok() && genesis.clone().with(parameters).check().is_err());
+        assert!(
+            genesis.check().is_ok() && genesis.clone().with_epoch_parameters(parameters).check().is_err()
+        );
 
         let next = signed_envelope(ROOT_TYPE, Root { parameters, ..next_root() }.to_bytes(), &owner_keys());
         let mut roots = roots();
         roots.push(
-            VerifiedRoot::following(verified_root().as_predecessor(), &next).expect("its owners have signed"),
+            VerifiedRoot::verify_successor(verified_root().as_predecessor(), &next)
+                .expect("its owners have signed"),
         );
         let epochs = EpochChain { roots, endings: BTreeMap::new() };
         let seat = epochs
@@ -207,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recovery_root_is_refused_only_above_its_height_in_an_open_epoch() {
+    fn a_recovery_root_is_refused_only_if_it_would_undo_blocks_of_an_open_epoch() {
         let recovery =
             Some(RecoveryPoint { height: Height::new(27), state: Digest::ZERO, chunks: 1, bytes: 1 });
         let mut next = Root { recovery, ..next_root() };
@@ -218,7 +222,8 @@ mod tests {
             [(124, false, false), (124, true, true), (27, false, true), (0, false, true)]
         {
             let mut chain = EpochChain::new(verified_root());
-            let followed = chain.follow(&ending, EpochProgress { height: Height::new(height), is_closed });
+            let followed =
+                chain.advance_epoch(&ending, EpochProgress { height: Height::new(height), is_closed });
             assert_eq!(matches!(followed, Err(EndingError::WouldRollBack { .. })), !follows, "{followed:?}");
             let last = replica_keys().last().expect("four").public();
             assert_eq!(chain.role(&last) == EpochRole::Former, follows, "at height {height}");

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::blocked_policies::{HALTED, is_blind};
+use crate::blocked_policies::{HALTED, prevents_detection};
 use quorate_documents::{genesis::Parameters, policy::PolicyMode};
 use quorate_knowledge::{fold::ReplicatedState, log::change::MergedWindow};
 use quorate_types::{CycleNumber, Millis, SourceId, TargetId, UnixMillis, WindowIndex};
@@ -48,7 +48,8 @@ pub struct HealthInputs<'a> {
     pub window_lag: Millis,
     /// The time since which all closed windows were empty. See [`WindowProgress::without_series_since`].
     pub without_series_since: Option<UnixMillis>,
-    /// Whether the replica has run long enough to assess its telemetry. See [`WindowProgress::is_settled`].
+    /// Whether the replica has run long enough to assess its telemetry. See
+    /// [`WindowProgress::is_past_warm_up`].
     pub is_settled: bool,
     /// The peers that the replica is not connected to.
     pub unreachable_peers: Vec<&'a str>,
@@ -96,7 +97,7 @@ pub enum TargetFault {
 impl TargetFault {
     /// Returns the most significant of the faults that apply, if any.
     #[must_use]
-    pub fn of(is_unreadable: bool, is_contested: bool, is_backing_off: bool) -> Option<Self> {
+    pub fn from_flags(is_unreadable: bool, is_contested: bool, is_backing_off: bool) -> Option<Self> {
         let faults = [
             (is_unreadable, Self::Unreadable),
             (is_contested, Self::Contested),
@@ -204,7 +205,7 @@ impl<'a> HealthInputs<'a> {
             by_cause.into_iter().map(|(cause, sources)| HealthProblem::UnknownSources(cause, sources));
         let replicas =
             self.replicas_without_telemetry.iter().copied().map(HealthProblem::ReplicaWithoutTelemetry);
-        let blind = self.blocked_policies.iter().filter(|(_, by)| is_blind(by));
+        let blind = self.blocked_policies.iter().filter(|(_, by)| prevents_detection(by));
         let blind: Vec<&str> = blind.map(|(policy, _)| *policy).collect();
         sources.chain(replicas).chain((!blind.is_empty()).then_some(HealthProblem::BlindPolicies(blind)))
     }
@@ -244,7 +245,7 @@ impl WindowProgress {
 
     /// Returns whether the replica has run long enough to assess its telemetry.
     #[must_use]
-    pub fn is_settled(&self, agreed: UnixMillis, parameters: &Parameters) -> bool {
+    pub fn is_past_warm_up(&self, agreed: UnixMillis, parameters: &Parameters) -> bool {
         self.started_at > UnixMillis::ZERO
             && agreed >= self.started_at.plus(parameters.window.times(SETTLING_WINDOWS))
     }
@@ -262,5 +263,14 @@ impl WindowProgress {
     #[must_use]
     pub const fn without_series_since(&self) -> Option<UnixMillis> {
         self.without_series_since
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl TargetFault {
+    #[must_use]
+    pub fn of(is_unreadable: bool, is_contested: bool, is_backing_off: bool) -> Option<Self> {
+        Self::from_flags(is_unreadable, is_contested, is_backing_off)
     }
 }

@@ -48,7 +48,7 @@ use quorate_documents::{
     root::{Operators, VerifiedRoot},
 };
 use quorate_knowledge::{
-    evidence::{EvidenceKind, MAX_PROOFS, StatementSlot, VerifiedEvidence, false_signature},
+    evidence::{EvidenceKind, MAX_PROOFS, StatementSlot, VerifiedEvidence, first_invalid_signature},
     fold::ReplicatedState,
     log::{
         change::{FoldChange, MergedWindow},
@@ -231,11 +231,11 @@ impl Cycle {
         // `genesis` carries this epoch's rules, but roots refer to the digest of the original genesis.
         let bootstrap = former.first().map_or_else(|| genesis.digest(), |root| root.root().genesis);
         let mut collector = EndorsementCollector::new(Arc::clone(&committee), me);
-        collector.expect(genesis.policies.len());
+        collector.set_documents_per_cycle(genesis.policies.len());
         Ok(Self {
             analyzer: Analyzer::new(&genesis),
             state: ReplicatedState::new(genesis, Committee::clone(&committee), operators)?
-                .after(bootstrap, committees),
+                .with_history(bootstrap, committees),
             previous_root: former.last().cloned(),
             collector,
             signing_records: SigningRecords::default(),
@@ -264,7 +264,7 @@ impl Cycle {
     /// Returns all signing records that must survive a restart, in the form that [`Self::restore`] accepts.
     #[must_use]
     pub fn signing_records(&self) -> Vec<SigningRecord> {
-        self.signing_records.all()
+        self.signing_records.records_to_persist()
     }
 
     /// Applies a committed block to the replicated state. Blocks must be passed in height order, each exactly
@@ -280,14 +280,14 @@ impl Cycle {
             let body = bodies
                 .entry(command.body_digest())
                 .or_insert_with(|| SharedBody::with_digest(command.body(), command.body_digest()));
-            self.fold(command.head(), body, &mut folded);
+            self.apply_command(command.head(), body, &mut folded);
         }
         for head in self.state.end_block() {
             self.process_change(&head, Vec::new(), &mut folded.changes);
             folded.changes.push(head);
         }
         if folded.changes.iter().any(|change| matches!(change, FoldChange::PlanLogged(_))) {
-            self.forget_logged();
+            self.drop_logged_submissions();
         }
         // Emit the state changes before the decisions that are based on them.
         self.outputs.insert(before, CycleOutput::Folded(folded));
@@ -349,13 +349,13 @@ impl Cycle {
 
     /// Signs this replica's last report from the previous epoch again for this epoch, and submits it (rule
     /// FOLD-N2).
-    pub fn report_again(&mut self, before: &SigningRecord, now: UnixMillis) {
+    pub fn resubmit_report_in_new_epoch(&mut self, before: &SigningRecord, now: UnixMillis) {
         let SigningRecord::Report { window, head, body } = before else { return };
         if self.signing_records.newest_report().is_some() || self.state.newest_closed() >= Some(*window) {
             return;
         }
         if let Ok(ControlCommand::Report { report, summary }) =
-            ControlCommand::decode(head, &SharedBody::of(body))
+            ControlCommand::decode(head, &SharedBody::new(body))
         {
             self.submit_report(ReportHeader { replica: self.me, signed_at: now, ..report.header }, summary);
         }
@@ -379,7 +379,8 @@ impl Cycle {
     pub fn resubmit(&mut self) {
         self.outputs.extend(self.signing_records.newest_report_command().map(CycleOutput::Submit));
         let evidence = self.submitted_evidence.values().flat_map(BTreeMap::values);
-        let unknown = evidence.filter(|evidence| self.state.admits(&evidence.claim()).is_ok());
+        let unknown =
+            evidence.filter(|evidence| self.state.check_evidence_admissible(&evidence.claim()).is_ok());
         let commands = unknown.map(|evidence| self.evidence_command(evidence)).collect::<Vec<_>>();
         self.outputs.extend(commands.into_iter().map(CycleOutput::Submit));
     }
@@ -387,20 +388,20 @@ impl Cycle {
     /// Runs the periodic work that is due at local time `now`. Submits a signed clock reading if agreed time
     /// needs one to advance, and submits the certified plans that it is this replica's turn to submit.
     pub fn tick(&mut self, now: UnixMillis) {
-        if self.state.wants_tick(self.me, self.last_signed_time, now) {
+        if self.state.should_submit_tick(self.me, self.last_signed_time, now) {
             self.last_signed_time = now;
             let tick = Tick { replica: self.me, signed_at: now };
             let signed = tick.sign(&self.committee.domain(0), &self.key);
             self.outputs.push_back(CycleOutput::Submit(ControlCommand::Tick(signed).encode()));
         }
-        self.pass(now);
+        self.tick_without_signing(now);
     }
 
     /// Runs the periodic work like [`Self::tick`], but signs nothing. Use it when the replica's clock is
     /// skewed or its journal was lost.
-    pub fn pass(&mut self, now: UnixMillis) {
+    pub fn tick_without_signing(&mut self, now: UnixMillis) {
         self.clock = self.clock.max(now);
-        self.submit_due();
+        self.submit_due_certificates();
     }
 
     /// Sets which endorsements are withheld. The replica still derives those documents and collects its
@@ -410,8 +411,8 @@ impl Cycle {
     }
 
     /// Submits evidence of misbehaviour to consensus, unless it proves nothing new.
-    pub fn accuse(&mut self, evidence: Evidence) {
-        let Ok(verified) = self.state.judge(evidence) else { return };
+    pub fn submit_evidence(&mut self, evidence: Evidence) {
+        let Ok(verified) = self.state.verify_evidence(evidence) else { return };
         let accused = self.submitted_evidence.entry((verified.offender(), verified.kind())).or_default();
         if accused.len() < MAX_PROOFS && !accused.contains_key(verified.slot()) {
             accused.insert(verified.slot().clone(), verified.clone());
@@ -422,7 +423,7 @@ impl Cycle {
     /// Builds the command that submits evidence to consensus (rule FOLD-V5).
     fn evidence_command(&self, verified: &VerifiedEvidence) -> EncodedCommand {
         let evidence = verified.evidence().clone();
-        let index = false_signature(&evidence, &self.committee);
+        let index = first_invalid_signature(&evidence, &self.committee);
         match index.filter(|_| self.state.genesis().rules.evidence_names_the_false_signature()) {
             Some(index) => ControlCommand::EvidenceAt { evidence, place: index }.encode(),
             None => ControlCommand::Evidence(evidence).encode(),
@@ -432,7 +433,7 @@ impl Cycle {
     /// Returns this replica's newest endorsements, to be resent to a peer that reconnects.
     #[must_use]
     pub fn endorsements(&self) -> Vec<Endorsement> {
-        self.collector.own()
+        self.collector.own_recent_endorsements()
     }
 
     /// Returns the largest number of endorsements stored for any one peer. See
@@ -460,7 +461,7 @@ impl Cycle {
     /// Returns the policies whose detectors are not ready yet, each with a reason label and a description of
     /// the reason.
     pub fn unready_detectors(&self) -> impl Iterator<Item = (&str, &'static str, String)> {
-        self.analyzer.not_ready().map(|(policy, why)| (policy, why.name(), why.to_string()))
+        self.analyzer.unready_detectors().map(|(policy, why)| (policy, why.name(), why.to_string()))
     }
 
     /// Returns the newest window that this replica has reported, including before a restart.
@@ -469,11 +470,11 @@ impl Cycle {
         self.signing_records.newest_report()
     }
 
-    fn fold(&mut self, head: &[u8], body: &SharedBody<'_>, folded: &mut FoldedBlock) {
+    fn apply_command(&mut self, head: &[u8], body: &SharedBody<'_>, folded: &mut FoldedBlock) {
         let applied = self.state.apply_in_block(head, body);
         let closed = self.state.newest_closed();
         if let Some(evidence) = self.reports.observe(head, &applied.changes, closed, &self.committee) {
-            self.accuse(evidence);
+            self.submit_evidence(evidence);
         }
         let newest = applied.newest_closed().map(MergedWindow::without_series);
         let mut findings = Vec::new();
@@ -482,7 +483,7 @@ impl Cycle {
             folded.changes.push(change);
         }
         if let Some(closed) = newest {
-            self.decide(&closed, findings, folded);
+            self.derive_and_endorse_plans(&closed, findings, folded);
         }
     }
 
@@ -519,13 +520,15 @@ impl Cycle {
             }
             FoldChange::PoliciesChanged(change) => {
                 self.analyzer.change_policies(&change.ran, self.state.genesis());
-                self.collector.expect(self.state.genesis().policies.len());
+                self.collector.set_documents_per_cycle(self.state.genesis().policies.len());
                 self.drop_obsolete_signing_records();
                 findings
             }
             FoldChange::EvidenceLogged(_) => {
                 for accused in self.submitted_evidence.values_mut() {
-                    accused.retain(|_, evidence| self.state.admits(&evidence.claim()).is_ok());
+                    accused.retain(|_, evidence| {
+                        self.state.check_evidence_admissible(&evidence.claim()).is_ok()
+                    });
                 }
                 findings
             }
@@ -553,8 +556,13 @@ impl Cycle {
     }
 
     /// Derives the plans, including shadow-mode plans, for the newest closed window, and endorses them.
-    fn decide(&mut self, closed: &MergedWindow, findings: Vec<Finding>, folded: &mut FoldedBlock) {
-        let earlier = self.analyzer.remembered().filter(|finding| finding.window != closed.window);
+    fn derive_and_endorse_plans(
+        &mut self,
+        closed: &MergedWindow,
+        findings: Vec<Finding>,
+        folded: &mut FoldedBlock,
+    ) {
+        let earlier = self.analyzer.remembered_findings().filter(|finding| finding.window != closed.window);
         let known: Vec<Finding> = findings.iter().chain(earlier).cloned().collect();
         let planned = plan(&self.state.snapshot(closed), &known);
         self.planned_count = planned.plans.len();
@@ -583,12 +591,12 @@ impl Cycle {
             self.endorse(&subject, PLAN_TYPE, body);
         }
         for (policy, advice) in planned.advice {
-            folded.changes.extend(self.state.advise(&policy, &advice));
+            folded.changes.extend(self.state.record_advice(&policy, &advice));
             let subject =
                 EndorsementSubject { number: closed.cycle.number(), kind: SubjectKind::Advice, of: policy };
             self.endorse(&subject, ADVICE_TYPE, advice.to_bytes());
         }
-        let unfounded = self.collector.settle_plans(closed.cycle.number());
+        let unfounded = self.collector.mark_plans_derived_through(closed.cycle.number());
         self.handle_certifications(unfounded);
     }
 
@@ -603,7 +611,7 @@ impl Cycle {
             return self.handle_certifications(output);
         }
         let derived = Digest::of(&body);
-        match self.signing_records.endorsed(subject) {
+        match self.signing_records.signing_status(subject) {
             SigningStatus::Endorsed(endorsed) if endorsed != derived => {
                 let alarm = CycleAlarm::OwnContradiction { subject: subject.clone(), endorsed, derived };
                 self.outputs.push_back(CycleOutput::Alarm(alarm));
@@ -670,7 +678,7 @@ impl Cycle {
                         }
                     }
                 },
-                Certification::Proven(evidence) => self.accuse(evidence),
+                Certification::Proven(evidence) => self.submit_evidence(evidence),
                 Certification::Contradicted { subject, by, theirs, ours } => {
                     self.counts.endorsements.add(by, ConductCounter::OtherEndorsements, 1);
                     self.outputs.push_back(CycleOutput::Alarm(CycleAlarm::Disagreement {
@@ -697,7 +705,7 @@ fn encode_missed_samples(unseen: &UnseenSources, genesis: &Genesis) -> MissedSam
         if sources.is_empty() && !others {
             UnconfirmedSources::Nobody
         } else {
-            UnconfirmedSources::of(named_of(sources), &known, rules)
+            UnconfirmedSources::from_sources(named_of(sources), &known, rules)
         }
     };
     if rules.partial_values_are_bounds() {
@@ -707,7 +715,7 @@ fn encode_missed_samples(unseen: &UnseenSources, genesis: &Genesis) -> MissedSam
         } else {
             unheard_of(&(sources | unheard), *others || *unheard_others)
         };
-        return MissedSamples::of(MissedSources { unheard, ..MissedSources::default() });
+        return MissedSamples::from_sources(MissedSources { unheard, ..MissedSources::default() });
     }
     if *anything {
         return MissedSamples::Anything;
@@ -717,12 +725,28 @@ fn encode_missed_samples(unseen: &UnseenSources, genesis: &Genesis) -> MissedSam
     }
     let named = named_of(sources);
     let unnamed = (*others || named.len() < sources.len()).then(|| Digest::of_value(&known));
-    MissedSamples::of(MissedSources { named, unnamed, unheard: unheard_of(unheard, *unheard_others) })
+    MissedSamples::from_sources(MissedSources {
+        named,
+        unnamed,
+        unheard: unheard_of(unheard, *unheard_others),
+    })
 }
 
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl Cycle {
+    pub fn report_again(&mut self, before: &SigningRecord, now: UnixMillis) {
+        self.resubmit_report_in_new_epoch(before, now);
+    }
+
+    pub fn pass(&mut self, now: UnixMillis) {
+        self.tick_without_signing(now);
+    }
+
+    pub fn accuse(&mut self, evidence: Evidence) {
+        self.submit_evidence(evidence);
+    }
+
     #[must_use]
     pub fn seals(&self) -> Vec<SigningRecord> {
         self.signing_records()

@@ -34,7 +34,7 @@ impl ReportSchedule {
     }
 
     /// Updates the timing parameters. The window length must stay the same.
-    pub const fn retime(&mut self, parameters: Parameters) {
+    pub const fn set_parameters(&mut self, parameters: Parameters) {
         self.parameters = parameters;
     }
 
@@ -46,7 +46,7 @@ impl ReportSchedule {
     }
 
     /// Returns the next window whose grace period has ended, and advances past it.
-    pub fn due(&mut self, now: UnixMillis) -> Option<WindowIndex> {
+    pub fn take_due_window(&mut self, now: UnixMillis) -> Option<WindowIndex> {
         let Parameters { window, grace, deadline, .. } = self.parameters;
         // Skip windows past their deadline, for example after the machine was suspended. Their reports are no
         // longer needed.
@@ -65,6 +65,14 @@ impl ReportSchedule {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl ReportSchedule {
+    pub const fn retime(&mut self, parameters: Parameters) {
+        self.set_parameters(parameters);
+    }
+
+    pub fn due(&mut self, now: UnixMillis) -> Option<WindowIndex> {
+        self.take_due_window(now)
+    }
+
     #[must_use]
     pub const fn go_on_after(window: WindowIndex, parameters: Parameters) -> Self {
         Self::continue_after(window, parameters)
@@ -92,7 +100,7 @@ mod tests {
         let steps =
             [(111, None), (112, Some(10)), (112, None), (122, Some(11)), (300, Some(27)), (300, Some(28))];
         for (second, window) in steps {
-            assert_eq!(reporting.due(at(second)), window.map(WindowIndex::new), "at {second} s");
+            assert_eq!(reporting.take_due_window(at(second)), window.map(WindowIndex::new), "at {second} s");
         }
     }
 
@@ -100,8 +108,8 @@ mod tests {
     fn a_window_that_was_reported_before_a_restart_is_not_due_again() {
         let at = |seconds| UnixMillis::ZERO.plus(Millis::from_secs(seconds));
         let mut reporting = ReportSchedule::resume_after(Some(WindowIndex::new(10)), PARAMETERS, at(113));
-        assert_eq!(reporting.due(at(115)), None);
-        assert_eq!(reporting.due(at(122)), Some(WindowIndex::new(11)));
+        assert_eq!(reporting.take_due_window(at(115)), None);
+        assert_eq!(reporting.take_due_window(at(122)), Some(WindowIndex::new(11)));
     }
 
     #[test]

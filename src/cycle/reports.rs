@@ -35,7 +35,7 @@ impl DoubleReportDetector {
         closed: Option<WindowIndex>,
         committee: &Committee,
     ) -> Option<Evidence> {
-        let report = ControlCommand::report_in(head)?;
+        let report = ControlCommand::decode_report_header(head)?;
         let is_void = |change: &FoldChange| {
             let bad = ReportRefusal::BadSignature;
             matches!(change, FoldChange::Malformed)

@@ -89,7 +89,7 @@ impl EndorsementHistory {
         }
     }
 
-    fn newest(&self) -> Option<u64> {
+    fn newest_number(&self) -> Option<u64> {
         self.endorsed.last_key_value().map(|(number, _)| *number).max(self.forgotten)
     }
 
@@ -123,7 +123,7 @@ impl SigningRecords {
         }
     }
 
-    pub(crate) fn endorsed(&self, subject: &EndorsementSubject) -> SigningStatus {
+    pub(crate) fn signing_status(&self, subject: &EndorsementSubject) -> SigningStatus {
         let of_name = self.endorsed.get(&(subject.kind, subject.of.clone()));
         match of_name.map_or(SigningStatus::New, |numbers| numbers.status(subject.number)) {
             SigningStatus::New => {
@@ -139,17 +139,17 @@ impl SigningRecords {
     /// again, even if a name is reused.
     pub(crate) fn drop_removed(&mut self, below: u64, is_removed: impl Fn(SubjectKind, &str) -> bool) {
         let is_obsolete = |(kind, name): &(SubjectKind, String), numbers: &mut EndorsementHistory| {
-            name != DROPPED_NAMES && numbers.newest() < Some(below) && is_removed(*kind, name)
+            name != DROPPED_NAMES && numbers.newest_number() < Some(below) && is_removed(*kind, name)
         };
         let dropped: Vec<_> = self.endorsed.extract_if(.., is_obsolete).collect();
         for ((kind, _), numbers) in dropped {
             let mark = self.endorsed.entry((kind, DROPPED_NAMES.to_owned())).or_default();
-            mark.forgotten = mark.forgotten.max(numbers.newest());
+            mark.forgotten = mark.forgotten.max(numbers.newest_number());
         }
     }
 
     /// Returns all records that must survive a restart, in a valid order for restoring them.
-    pub(crate) fn all(&self) -> Vec<SigningRecord> {
+    pub(crate) fn records_to_persist(&self) -> Vec<SigningRecord> {
         let endorsed = self.endorsed.iter().flat_map(|((kind, of), numbers)| {
             let subject = move |number| EndorsementSubject { kind: *kind, number, of: of.clone() };
             let forgotten = numbers.forgotten.map(move |number| SigningRecord::Forgotten(subject(number)));
@@ -194,7 +194,7 @@ mod tests {
         EndorsementSubject { kind: SubjectKind::Plan, number, of: of.to_owned() }
     }
 
-    fn signed(of: &str, number: u64) -> SigningRecord {
+    fn endorsement_record(of: &str, number: u64) -> SigningRecord {
         SigningRecord::Endorsed { subject: subject(of, number), digest: Digest::of(&number.to_le_bytes()) }
     }
 
@@ -204,16 +204,16 @@ mod tests {
         let mut seals = SigningRecords::default();
         seals.insert(SigningRecord::Report { window: WindowIndex::new(7), head: vec![1], body: vec![2] });
         for number in 1..=most + 1 {
-            seals.insert(signed("pool", 10 * number));
+            seals.insert(endorsement_record("pool", 10 * number));
         }
-        seals.insert(signed("dag", 5));
+        seals.insert(endorsement_record("dag", 5));
         let mut again = SigningRecords::default();
-        for seal in seals.all() {
+        for seal in seals.records_to_persist() {
             again.insert(seal);
         }
         for seals in [&seals, &again] {
             assert_eq!(seals.newest_report(), Some(WindowIndex::new(7)));
-            let known = |of, number| seals.endorsed(&subject(of, number));
+            let known = |of, number| seals.signing_status(&subject(of, number));
             let endorsed = |number: u64| SigningStatus::Endorsed(Digest::of(&number.to_le_bytes()));
             let newest = 10 * (most + 1);
             // A name that is signed often does not evict the records of a name that is signed rarely.
@@ -235,16 +235,20 @@ mod tests {
     }
 
     #[test]
-    fn removed_names_leave_one_mark_and_their_numbers_are_never_signed_again() {
+    fn removed_names_share_one_high_water_mark_and_their_numbers_are_never_signed_again() {
         let mut seals = SigningRecords::default();
-        (1..=100).for_each(|number| seals.insert(signed(&format!("removed-{number}"), number)));
-        seals.insert(signed("pool", 5));
+        (1..=100).for_each(|number| seals.insert(endorsement_record(&format!("removed-{number}"), number)));
+        seals.insert(endorsement_record("pool", 5));
         seals.drop_removed(100, |_, name| name != "pool");
-        assert_eq!(seals.all().len(), 3, "the mark, the pool, and the name that was signed in this cycle");
+        assert_eq!(
+            seals.records_to_persist().len(),
+            3,
+            "the mark, the pool, and the name that was signed in this cycle"
+        );
         let mut restarted = SigningRecords::default();
-        seals.all().into_iter().for_each(|seal| restarted.insert(seal));
-        restarted.insert(signed("removed-7", 101));
-        let known = |of, number| restarted.endorsed(&subject(of, number));
+        seals.records_to_persist().into_iter().for_each(|seal| restarted.insert(seal));
+        restarted.insert(endorsement_record("removed-7", 101));
+        let known = |of, number| restarted.signing_status(&subject(of, number));
         assert_eq!([known("removed-7", 7), known("removed-99", 99)], [SigningStatus::Forgotten; 2]);
         assert_eq!([known("removed-7", 102), known("new", 100)], [SigningStatus::New; 2]);
         assert!(matches!(known("pool", 5), SigningStatus::Endorsed(_)));
@@ -254,8 +258,8 @@ mod tests {
     fn the_number_of_records_per_name_is_bounded() {
         let mut seals = SigningRecords::default();
         for number in 0..10_000 {
-            seals.insert(signed("pool", number));
+            seals.insert(endorsement_record("pool", number));
         }
-        assert_eq!(seals.all().len(), MAX_SUBJECTS_PER_NAME + 1);
+        assert_eq!(seals.records_to_persist().len(), MAX_SUBJECTS_PER_NAME + 1);
     }
 }

@@ -66,13 +66,13 @@ impl Cycle {
         borsh::to_writer(&mut writer, &(&self.state, &self.analyzer))
             .expect("writing to memory does not fail");
         writer.finish_chunk();
-        StateSnapshot::of_chunks(writer.chunks)
+        StateSnapshot::from_chunks(writer.chunks)
     }
 
     /// Returns the snapshot's root digest, which is what a checkpoint certifies. Replicas that applied the
     /// same log get the same digest.
     #[must_use]
-    pub fn root(&self) -> Digest {
+    pub fn snapshot_root_digest(&self) -> Digest {
         let snapshot = self.snapshot_in_chunks();
         snapshot.map_or_else(|_| Digest::of(&self.snapshot()), |snapshot| snapshot.id().root())
     }
@@ -98,13 +98,13 @@ impl Cycle {
         let next = take_next_root(&mut rest)?;
         let end = &snapshot[..snapshot.len() - rest.len()];
         let begins =
-            |origin| split_into_chunks(end, rest).is_ok_and(|it| it.id() == SnapshotId::of_origin(origin));
+            |origin| split_into_chunks(end, rest).is_ok_and(|it| it.id() == SnapshotId::from_origin(origin));
         let state = match (&self.previous_root, next) {
             (Some(before), _) if self.committee.origin().is_some_and(begins) => {
                 self.state.restore_from_previous_epoch(before, &mut rest)?
             }
             (_, Some(next)) => self.restore_final_state(&next, &mut rest)?,
-            (_, None) => self.state.restored(&mut rest)?,
+            (_, None) => self.state.decode_state(&mut rest)?,
         };
         let mut analyzer: Analyzer =
             borsh::from_slice(rest).map_err(|error| RestoreError::Malformed(error.to_string()))?;
@@ -115,22 +115,22 @@ impl Cycle {
             return Err(RestoreError::Unsound("its analyzer state does not match the current policies"));
         }
         (self.state, self.analyzer) = (state, analyzer);
-        self.collector.expect(self.state.genesis().policies.len());
+        self.collector.set_documents_per_cycle(self.state.genesis().policies.len());
         self.collector.reset_to_cycle(self.state.cycle().number());
-        self.forget_logged();
+        self.drop_logged_submissions();
         Ok(())
     }
 
     /// Restores the final state of this epoch.
     fn restore_final_state(&self, next: &[u8], state: &mut &[u8]) -> Result<ReplicatedState, RestoreError> {
-        let next = VerifiedRoot::following(self.state.before(), next)
+        let next = VerifiedRoot::verify_successor(self.state.as_predecessor(), next)
             .map_err(|error| RestoreError::Malformed(error.to_string()))?;
-        Ok(self.state.restored(state)?.ended_by(next))
+        Ok(self.state.decode_state(state)?.with_next_root(next))
     }
 }
 
-/// A writer that splits its input into chunks as [`StateSnapshot::of`] does, so that a large state is never
-/// in memory twice.
+/// A writer that splits its input into chunks as [`StateSnapshot::from_bytes`] does, so that a large state is
+/// never in memory twice.
 #[derive(Default)]
 struct ChunkWriter {
     chunks: Vec<Arc<[u8]>>,
@@ -163,16 +163,25 @@ impl io::Write for ChunkWriter {
 
 /// Splits an encoded state into chunks. The end-of-epoch prefix `end`, if present, gets a separate chunk.
 fn split_into_chunks(end: &[u8], state: &[u8]) -> Result<StateSnapshot, SnapshotTooLarge> {
-    let state = StateSnapshot::of(state)?;
+    let state = StateSnapshot::from_bytes(state)?;
     if end.is_empty() {
         return Ok(state);
     }
-    StateSnapshot::of_chunks([end.into()].into_iter().chain(state.chunks().iter().cloned()).collect())
+    StateSnapshot::from_chunks([end.into()].into_iter().chain(state.chunks().iter().cloned()).collect())
 }
 
 /// Returns the snapshot's end-of-epoch chunk, or `None` if the snapshot does not end an epoch.
 pub(crate) fn end_chunk(snapshot: &StateSnapshot) -> Option<&Arc<[u8]>> {
     snapshot.chunks().first().filter(|chunk| chunk.starts_with(&EPOCH_END_MARKER))
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Cycle {
+    #[must_use]
+    pub fn root(&self) -> Digest {
+        self.snapshot_root_digest()
+    }
 }
 
 #[cfg(test)]
@@ -189,7 +198,7 @@ mod tests {
             bytes.chunks(100_003).for_each(|part| writer.write_all(part).expect("it is in memory"));
             writer.finish_chunk();
             assert!(
-                writer.chunks == StateSnapshot::of(&bytes).expect("it is small").chunks(),
+                writer.chunks == StateSnapshot::from_bytes(&bytes).expect("it is small").chunks(),
                 "{length} bytes"
             );
         }

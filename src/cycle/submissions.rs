@@ -46,7 +46,7 @@ pub(crate) struct PlanSubmission {
 impl Cycle {
     /// Drops the pending submissions of plans that are already logged or are older than their target's newest
     /// plan.
-    pub(crate) fn forget_logged(&mut self) {
+    pub(crate) fn drop_logged_submissions(&mut self) {
         let state = &self.state;
         self.submissions.retain(|_, submission| !state.is_logged(&submission.target, submission.seq));
     }
@@ -81,11 +81,11 @@ impl Cycle {
             self.submissions.pop_first();
         }
         if self.submissions.len() <= MAX_SUBMITTED_SINGLY {
-            self.submit_due();
+            self.submit_due_certificates();
         }
     }
 
-    pub(crate) fn submit_due(&mut self) {
+    pub(crate) fn submit_due_certificates(&mut self) {
         let limit = self.state.genesis().parameters.activation_limit;
         let agreed = self.state.now().unwrap_or_default();
         self.submissions.retain(|_, submission| agreed <= submission.issued_at.plus(limit));

@@ -142,17 +142,17 @@ struct CycleTestCluster {
 
 impl CycleTestCluster {
     fn new() -> Self {
-        Self::of(&genesis())
+        Self::from_genesis(&genesis())
     }
 
-    fn of(genesis: &Genesis) -> Self {
+    fn from_genesis(genesis: &Genesis) -> Self {
         Self::in_epoch(genesis, committee())
     }
 
     fn in_epoch(genesis: &Genesis, committee: Committee) -> Self {
         let committee = Arc::new(committee);
         let tip = QuorumCertificate::genesis(&committee);
-        let cycles = (0..4).map(|index| cycle_of(genesis, &committee, index)).collect();
+        let cycles = (0..4).map(|index| cycle_for_genesis(genesis, &committee, index)).collect();
         Self {
             committee,
             cycles,
@@ -162,7 +162,7 @@ impl CycleTestCluster {
         }
     }
 
-    fn collect(&mut self, index: usize) {
+    fn collect_outputs(&mut self, index: usize) {
         let text = &mut self.outputs[index];
         while let Some(output) = self.cycles[index].poll_output() {
             match output {
@@ -194,13 +194,13 @@ impl CycleTestCluster {
         let now = window.close(WINDOW).plus(Millis::from_secs(2));
         for index in 0..4 {
             self.cycles[index].report(window, of(index), &UnseenSources::default(), now);
-            self.collect(index);
+            self.collect_outputs(index);
         }
-        self.order();
+        self.commit_submitted_commands();
     }
 
     /// Commits all submitted commands in one block, without duplicates.
-    fn order(&mut self) {
+    fn commit_submitted_commands(&mut self) {
         let mut commands: Vec<EncodedCommand> = Vec::new();
         for output in &mut self.outputs {
             for command in output.submitted.drain(..) {
@@ -218,13 +218,13 @@ impl CycleTestCluster {
             QuorumCertificate { view, height: block.height(), block: block.id(), signatures: Vec::new() };
         for index in 0..4 {
             self.cycles[index].commit(&block);
-            self.collect(index);
+            self.collect_outputs(index);
         }
         self.newest = Some(block);
     }
 
     /// Delivers the endorsements of these replicas to all others.
-    fn endorse(&mut self, from: &[usize]) {
+    fn deliver_endorsements(&mut self, from: &[usize]) {
         for sender in from.iter().copied() {
             let endorsements = std::mem::take(&mut self.outputs[sender].endorsements);
             for receiver in (0..4).filter(|receiver| *receiver != sender) {
@@ -234,7 +234,7 @@ impl CycleTestCluster {
                         .receive(from, endorsement)
                         .expect("honest endorsements are accepted");
                 }
-                self.collect(receiver);
+                self.collect_outputs(receiver);
             }
         }
     }
@@ -246,13 +246,13 @@ impl CycleTestCluster {
             output.plans.clear();
         }
         self.report(index, |_| summary.clone());
-        self.endorse(&[0, 1, 2, 3]);
+        self.deliver_endorsements(&[0, 1, 2, 3]);
         let late = UnixMillis::new((index + 1) * WINDOW.as_millis() + 4_000);
         for position in 0..4 {
             self.cycles[position].tick(late);
-            self.collect(position);
+            self.collect_outputs(position);
         }
-        self.order();
+        self.commit_submitted_commands();
         let plans = self.outputs[0].plans.clone();
         for output in &self.outputs {
             assert_eq!(output.plans, plans, "equal logs give equal plans");
@@ -279,15 +279,15 @@ impl CycleTestCluster {
         };
         let envelope = signed_envelope(RECEIPT_TYPE, receipt.to_bytes(), &[agent_key()]);
         self.outputs[0].submitted.push(ControlCommand::Receipt { envelope }.encode());
-        self.order();
+        self.commit_submitted_commands();
     }
 }
 
 fn cycle(committee: &Arc<Committee>, index: u16) -> Cycle {
-    cycle_of(&genesis(), committee, index)
+    cycle_for_genesis(&genesis(), committee, index)
 }
 
-fn cycle_of(genesis: &Genesis, committee: &Arc<Committee>, index: u16) -> Cycle {
+fn cycle_for_genesis(genesis: &Genesis, committee: &Arc<Committee>, index: u16) -> Cycle {
     Cycle::new(CycleConfig {
         former: Vec::new(),
         genesis: genesis.clone(),
@@ -311,25 +311,25 @@ fn a_backlog_leads_to_one_logged_plan_that_every_replica_derived_independently()
         assert_eq!(plan.desired, DesiredState::Slots { slots: 6 });
         assert!(output.certified_plans.is_empty(), "no peer's signature has arrived yet");
     }
-    cluster.endorse(&[0, 1, 2, 3]);
+    cluster.deliver_endorsements(&[0, 1, 2, 3]);
     assert!(cluster.outputs.iter().all(|output| output.certified_plans.len() == 1));
     let late = UnixMillis::new((FIRST_WINDOW + 2) * WINDOW.as_millis() + 4_000);
     for index in 0..4 {
         cluster.cycles[index].tick(late);
-        cluster.collect(index);
+        cluster.collect_outputs(index);
     }
-    cluster.order();
+    cluster.commit_submitted_commands();
     for output in &cluster.outputs {
         let logged = output.changes.iter().filter(|change| matches!(change, FoldChange::PlanLogged(_)));
         assert_eq!(logged.count(), 1, "a plan is logged once, however many submit it");
         assert!(output.alarms.is_empty());
     }
-    let roots: Vec<_> = cluster.cycles.iter().map(Cycle::root).collect();
+    let roots: Vec<_> = cluster.cycles.iter().map(Cycle::snapshot_root_digest).collect();
     assert!(roots.windows(2).all(|pair| pair[0] == pair[1]), "equal logs give equal state");
 }
 
 #[test]
-fn a_tick_that_is_not_committed_yet_is_not_followed_by_another_for_the_same_window() {
+fn a_replica_submits_one_clock_reading_per_window_while_nothing_commits() {
     let mut cluster = CycleTestCluster::new();
     cluster.report(FIRST_WINDOW, |_| backlog(2));
     for window in [FIRST_WINDOW + 1, FIRST_WINDOW + 2] {
@@ -342,13 +342,13 @@ fn a_tick_that_is_not_committed_yet_is_not_followed_by_another_for_the_same_wind
                 &UnseenSources::default(),
                 close.plus(Millis::from_secs(2)),
             );
-            cluster.collect(index);
+            cluster.collect_outputs(index);
         }
-        cluster.order();
+        cluster.commit_submitted_commands();
         // Nothing is committed for a minute, while the replica keeps ticking.
         for seconds in 0..60 {
             cluster.cycles[0].tick(close.plus(Millis::from_secs(seconds)));
-            cluster.collect(0);
+            cluster.collect_outputs(0);
         }
         assert_eq!(cluster.outputs[0].submitted.len(), 1, "window {window}");
         cluster.outputs[0].submitted.clear();
@@ -386,14 +386,14 @@ fn three_reports_that_disagree_are_disputed_and_lead_to_no_plan() {
     let after = |secs| window.close(WINDOW).plus(Millis::from_secs(secs));
     for (index, length) in [2, 37, 37].into_iter().enumerate() {
         cluster.cycles[index].report(window, backlog(length), &UnseenSources::default(), after(2));
-        cluster.collect(index);
+        cluster.collect_outputs(index);
     }
-    cluster.order();
+    cluster.commit_submitted_commands();
     for index in 0..3 {
         cluster.cycles[index].tick(after(9));
-        cluster.collect(index);
+        cluster.collect_outputs(index);
     }
-    cluster.order();
+    cluster.commit_submitted_commands();
     for output in &cluster.outputs {
         let found = |change: &FoldChange| {
             let FoldChange::Found { finding, .. } = change else { return None };
@@ -405,7 +405,7 @@ fn three_reports_that_disagree_are_disputed_and_lead_to_no_plan() {
 }
 
 #[test]
-fn a_lying_replica_changes_no_plan_and_raises_an_alarm_when_it_endorses_another() {
+fn a_lying_replica_changes_no_plan_and_its_conflicting_endorsement_raises_an_alarm() {
     let mut cluster = CycleTestCluster::new();
     cluster.report(FIRST_WINDOW, |_| backlog(2));
     cluster.report(FIRST_WINDOW + 1, |index| backlog(if index == 3 { 1_000_000 } else { 2 }));
@@ -423,7 +423,7 @@ fn a_lying_replica_changes_no_plan_and_raises_an_alarm_when_it_endorses_another(
         let pledge = pledge_bytes(&cluster.committee, &endorsement.subject, endorsement.digest);
         endorsement.pledge = replica_keys()[3].sign(&pledge);
     }
-    cluster.endorse(&[0, 1, 2, 3]);
+    cluster.deliver_endorsements(&[0, 1, 2, 3]);
     for output in &cluster.outputs[..3] {
         assert_eq!(output.certified_plans.len(), 1, "the certificate forms without it");
         let named =
@@ -441,7 +441,7 @@ fn a_restarted_replica_resends_the_report_that_it_signed_before() {
         again.restore(seal);
     }
     assert_eq!(again.newest_report(), Some(WindowIndex::new(FIRST_WINDOW)));
-    let anything = UnseenSources::of_any();
+    let anything = UnseenSources::all_sources();
     again.report(WindowIndex::new(FIRST_WINDOW), backlog(99), &anything, UnixMillis::new(99_999_999));
     assert!(again.poll_output().is_none(), "a window is reported once, even if the summary differs");
     again.resubmit();
@@ -456,11 +456,11 @@ fn a_restarted_replica_resends_the_report_that_it_signed_before() {
 }
 
 #[test]
-fn heads_are_certified_for_every_slot() {
+fn heads_are_certified_periodically_with_increasing_numbers() {
     let mut cluster = CycleTestCluster::new();
     for window in FIRST_WINDOW..FIRST_WINDOW + 4 {
         cluster.report(window, |_| backlog(2));
-        cluster.endorse(&[0, 1, 2, 3]);
+        cluster.deliver_endorsements(&[0, 1, 2, 3]);
     }
     for output in &cluster.outputs {
         let numbers: Vec<_> =
@@ -479,7 +479,7 @@ fn a_replica_that_withholds_endorsements_raises_no_alarm_and_still_gets_the_cert
         output.endorsements.iter().filter(|one| one.subject.kind == super::SubjectKind::Plan).count()
     };
     assert_eq!((plans(&cluster.outputs[0]), plans(&cluster.outputs[1])), (0, 1));
-    cluster.endorse(&[1, 2, 3]);
+    cluster.deliver_endorsements(&[1, 2, 3]);
     assert!(cluster.outputs[0].alarms.is_empty(), "{:?}", cluster.outputs[0].alarms);
     assert_eq!(cluster.outputs[0].certified_plans.len(), 1);
 }
@@ -501,16 +501,16 @@ fn a_replica_restored_from_a_snapshot_behaves_like_its_peers() {
     cluster.outputs[0] = CollectedOutputs::default();
     cluster.report(FIRST_WINDOW + 2, |_| backlog(37));
     assert_eq!(cluster.outputs[0].plans, cluster.outputs[1].plans, "it derives the same plan");
-    cluster.endorse(&[0, 1, 2, 3]);
+    cluster.deliver_endorsements(&[0, 1, 2, 3]);
     let late = UnixMillis::new((FIRST_WINDOW + 3) * WINDOW.as_millis() + 4_000);
     for index in 0..4 {
         cluster.cycles[index].tick(late);
-        cluster.collect(index);
+        cluster.collect_outputs(index);
     }
-    cluster.order();
+    cluster.commit_submitted_commands();
     assert!(cluster.outputs.iter().all(|output| output.alarms.is_empty()));
     assert_eq!(cluster.outputs[0].certified_plans.len(), 1);
-    let roots: Vec<_> = cluster.cycles.iter().map(Cycle::root).collect();
+    let roots: Vec<_> = cluster.cycles.iter().map(Cycle::snapshot_root_digest).collect();
     assert!(roots.windows(2).all(|pair| pair[0] == pair[1]));
     let newest = cluster.cycles[0].state().newest_plans().next().cloned();
     assert_eq!(newest.map(|newest| newest.document().clone()), cluster.outputs[1].plans.first().cloned());
@@ -536,7 +536,7 @@ fn endorsements_from_before_a_snapshot_raise_no_alarm() {
 fn installing_a_snapshot_discards_derived_documents_and_reuses_peer_endorsements() {
     let mut cluster = CycleTestCluster::new();
     cluster.report(FIRST_WINDOW, |_| backlog(2));
-    cluster.endorse(&[0, 1, 2, 3]);
+    cluster.deliver_endorsements(&[0, 1, 2, 3]);
     let (certified, tip) = (cluster.cycles[1].snapshot(), cluster.tip.clone());
     // Replica 0 diverges: it applies a block that was never committed, with reports that the real cluster
     // never signed.
@@ -564,7 +564,7 @@ fn installing_a_snapshot_discards_derived_documents_and_reuses_peer_endorsements
     for other in &others {
         cluster.cycles[0].receive(other.signer, other.clone()).expect("honest endorsements are accepted");
     }
-    cluster.collect(0);
+    cluster.collect_outputs(0);
     assert_eq!(
         cluster.outputs[0].alarms.len(),
         3,
@@ -576,7 +576,7 @@ fn installing_a_snapshot_discards_derived_documents_and_reuses_peer_endorsements
     assert!(cluster.cycles[0].endorsements().iter().all(|one| one.subject != own.subject));
     cluster.outputs[0] = CollectedOutputs::default();
     cluster.cycles[0].commit(&cluster.newest.clone().expect("a block was ordered"));
-    cluster.collect(0);
+    cluster.collect_outputs(0);
     let output = &cluster.outputs[0];
     let [CycleAlarm::OwnContradiction { subject, endorsed, .. }] = output.alarms.as_slice() else {
         panic!("expected only an alarm about its own earlier endorsement: {:?}", output.alarms)
@@ -597,10 +597,10 @@ fn each_snapshot_format_has_a_distinct_version() {
         (Rules::Three, 19, "82e97ea6aad46a32c3ad2665f56e7ea30afe07c327613afb2dcc9c876084ea7f"),
     ];
     for (rules, pinned_version, digest) in pinned {
-        let mut cluster = CycleTestCluster::of(&Genesis { rules, ..genesis() });
+        let mut cluster = CycleTestCluster::from_genesis(&Genesis { rules, ..genesis() });
         cluster.report(FIRST_WINDOW, |_| backlog(2));
         cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
-        cluster.endorse(&[0, 1, 2, 3]);
+        cluster.deliver_endorsements(&[0, 1, 2, 3]);
         let cycle = &cluster.cycles[0];
         let snapshot = cycle.snapshot();
         let version =
@@ -641,11 +641,11 @@ fn a_snapshot_that_is_refused_changes_nothing() {
     cluster.report(FIRST_WINDOW, |_| backlog(2));
     let sound = cluster.cycles[1].snapshot();
     cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
-    let root = cluster.cycles[0].root();
+    let root = cluster.cycles[0].snapshot_root_digest();
     let longer = [sound.as_slice(), &[0]].concat();
     for refused in [&sound[..sound.len() - 1], &sound[1..], &longer, &[]] {
         assert!(cluster.cycles[0].install(refused).is_err());
-        assert_eq!(cluster.cycles[0].root(), root);
+        assert_eq!(cluster.cycles[0].snapshot_root_digest(), root);
     }
 }
 
@@ -657,14 +657,14 @@ fn replica_memory_does_not_grow_with_the_number_of_windows() {
     let mut kept = Vec::new();
     for window in 0..96 {
         cluster.report(FIRST_WINDOW + window, |_| backlog(if window % 12 < 6 { 40 } else { 2 }));
-        cluster.endorse(&[0, 1, 2]);
+        cluster.deliver_endorsements(&[0, 1, 2]);
         let now = UnixMillis::new((FIRST_WINDOW + window + 1) * WINDOW.as_millis() + 4_000);
         for index in 0..4 {
             cluster.cycles[index].tick(now);
-            cluster.collect(index);
+            cluster.collect_outputs(index);
             cluster.outputs[index].signing_records.clear();
         }
-        cluster.order();
+        cluster.commit_submitted_commands();
         if window == 47 || window == 95 {
             let of = |cycle: &Cycle| (cycle.signing_records().len(), cycle.collector.memory_bytes());
             kept.push(cluster.cycles.iter().map(of).collect::<Vec<_>>());

@@ -89,7 +89,10 @@ impl TelemetryProblemTracker {
     /// Returns the replicas whose telemetry persistently shows this kind of difference, each with the
     /// affected sources.
     #[must_use]
-    pub fn uneven(&self, difference: TelemetryDifference) -> BTreeMap<ReplicaIndex, BTreeSet<SourceId>> {
+    pub fn replicas_with_difference(
+        &self,
+        difference: TelemetryDifference,
+    ) -> BTreeMap<ReplicaIndex, BTreeSet<SourceId>> {
         let mut replicas: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         for (uneven, _) in self
             .uneven
@@ -102,7 +105,7 @@ impl TelemetryProblemTracker {
     }
 
     /// Returns the policies that have been unable to decide for several windows in a row.
-    pub fn undecided(&self) -> impl Iterator<Item = (&str, UndecidedReason)> {
+    pub fn undecided_policies(&self) -> impl Iterator<Item = (&str, UndecidedReason)> {
         let lasting = self.undecided.iter().filter(|(_, (windows, _))| *windows >= MIN_WINDOWS_TO_REPORT);
         lasting.map(|(policy, (_, why))| (policy.as_str(), *why))
     }
@@ -142,7 +145,7 @@ mod tests {
 
     #[test]
     fn a_lower_bound_past_the_threshold_decides_an_above_condition_but_not_a_below_one() {
-        let reading = IndicatorReading::Fresh(Interval::point(Quantity::from_i64(8)).or_more());
+        let reading = IndicatorReading::Fresh(Interval::point(Quantity::from_i64(8)).without_upper_bound());
         for (side, is_blind) in [(ThresholdSide::Above, false), (ThresholdSide::Below, true)] {
             let (enter, leave) = (Quantity::ONE, Quantity::ONE);
             let condition = Condition::Threshold { side, enter, leave, hold: Millis::ZERO };

@@ -26,7 +26,7 @@ pub(crate) const AGENT_NAME_PREFIX: &str = "agent";
 /// watch the effect.
 const MAX_SEPARATE_AGENTS: usize = 16;
 
-pub(crate) fn keys_for(policies: &PolicyFile) -> AgentKeys {
+pub(crate) fn agent_keys_for(policies: &PolicyFile) -> AgentKeys {
     if policies.targets_without_agent().count() > MAX_SEPARATE_AGENTS {
         AgentKeys::Shared
     } else {

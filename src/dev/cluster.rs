@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use crate::{
-    agents::{AGENT_NAME_PREFIX, agents, keys_for},
+    agents::{AGENT_NAME_PREFIX, agent_keys_for, agents},
     child::{Child, ChildEvent},
     database::{DatabaseTemplate, ReplicaDatabase},
     directory::DevDirectory,
@@ -31,7 +31,7 @@ use quorate_config::{
         write_replica_files,
     },
     key_file::read_secret_key,
-    scaled,
+    scale_genesis,
 };
 use quorate_documents::{genesis::Genesis, root::VerifiedRoot};
 use quorate_runtime::{causes::with_causes, clock, durable::replace_private_file, text_file};
@@ -52,7 +52,7 @@ fn policy_change_notice(path: &Path, created: &Genesis, speed: ReplaySpeed) -> O
     let policies = PolicyFile::read(path).map(|file| file.genesis_with_defaults_from(created));
     let differs = match policies {
         Ok(Ok(genesis)) => {
-            let now = scaled(&genesis, speed);
+            let now = scale_genesis(&genesis, speed);
             if now.policies == created.policies && now.targets == created.targets {
                 return None;
             }
@@ -152,7 +152,7 @@ impl DevCluster {
         interrupted: watch::Receiver<bool>,
         show: &mut impl FnMut(DevClusterUpdate),
     ) -> Result<Self, DevError> {
-        let layout = Layout::of(directory.path().to_owned());
+        let layout = Layout::new(directory.path().to_owned());
         let ResolvedDevSettings { plan, is_created } = DevSettings::resolve(directory.path(), &config.asked)?;
         let policies = if is_created { None } else { Some(read_policies(plan.policy.as_deref())?) };
         let cluster = if is_created { Some(check_existing_cluster(&layout, &plan)?) } else { None };
@@ -199,7 +199,7 @@ impl DevCluster {
         }
         let urls = self.database_urls().await?;
         for (index, url) in (0..self.plan.replicas).zip(&urls) {
-            ReplicaDatabase::of(index, url)?.ensure_usable(cluster).await?;
+            ReplicaDatabase::from_url(index, url)?.ensure_usable(cluster).await?;
         }
         if *interrupted.borrow() {
             return Err(DevError::Interrupted);
@@ -209,8 +209,9 @@ impl DevCluster {
         show(DevClusterUpdate::Step(format!("starting {replicas}")));
         let names = self.start_replicas()?;
         self.await_output(&event_marker("ready"), names, &mut interrupted, show).await?;
-        let apis: Vec<String> =
-            (0..self.plan.replicas).map(|index| format!("http://{}", self.plan.replica(index).1)).collect();
+        let apis: Vec<String> = (0..self.plan.replicas)
+            .map(|index| format!("http://{}", self.plan.replica_addresses(index).1))
+            .collect();
         show(DevClusterUpdate::Step("starting the relay".to_owned()));
         self.start_relay(&apis)?;
         let relay = BTreeSet::from([RELAY.to_owned()]);
@@ -222,7 +223,7 @@ impl DevCluster {
         let processes =
             self.children.iter().filter_map(|child| child.id().map(|id| (child.name.clone(), id))).collect();
         Ok(ReadyInfo {
-            otlp: format!("http://{}", self.plan.otlp()),
+            otlp: format!("http://{}", self.plan.otlp_address()),
             replicas: apis,
             processes,
             root: self.layout.root(),
@@ -282,7 +283,7 @@ impl DevCluster {
         }
         let replicas: Vec<_> = (0..plan.replicas)
             .map(|index| {
-                let (peer, http) = plan.replica(index);
+                let (peer, http) = plan.replica_addresses(index);
                 ReplicaLocation { peer, http, database_url_file: Some(DATABASE_URL_FILE.into()) }
             })
             .collect();
@@ -299,7 +300,8 @@ impl DevCluster {
         let (directory, now) = (self.directory.path().to_owned(), clock::wall_clock());
         let bootstrap =
             BootstrapConfig { folder: directory, policies, speed: plan.speed.parse()?, replicas, now };
-        let (_, root, genesis) = create_cluster_with_agent_keys(&bootstrap, keys_for(&bootstrap.policies))?;
+        let (_, root, genesis) =
+            create_cluster_with_agent_keys(&bootstrap, agent_keys_for(&bootstrap.policies))?;
         let size = root.committee().size();
         show(DevClusterUpdate::Step(format!(
             "created a cluster of {}: quorum is {}, {} may fail",
@@ -342,7 +344,7 @@ impl DevCluster {
 
     fn start_relay(&mut self, apis: &[String]) -> Result<(), DevError> {
         let mut arguments = to_strings(["relay", "--listen"]);
-        arguments.push(self.plan.otlp().to_string());
+        arguments.push(self.plan.otlp_address().to_string());
         arguments.extend(["--queue".to_owned(), self.directory.path().join("relay").display().to_string()]);
         let named = apis.iter().enumerate().map(|(index, api)| format!("r{index}={api}"));
         arguments.extend(named.flat_map(|replica| ["--to".to_owned(), replica]));
@@ -362,7 +364,7 @@ impl DevCluster {
         if !self.config.agents {
             return Ok(envelopes);
         }
-        for agent in agents(&self.layout, genesis, &format!("http://{}", self.plan.otlp()))? {
+        for agent in agents(&self.layout, genesis, &format!("http://{}", self.plan.otlp_address()))? {
             show(DevClusterUpdate::Step(format!("starting the agent for {}", agent.serves)));
             let mut arguments = to_strings(["-o", "jsonl", "agent", "run", "--root"]);
             arguments.push(self.layout.root().display().to_string());
@@ -441,7 +443,7 @@ impl DevCluster {
         loop {
             // Check Postgres first, because a steady stream of child output would otherwise starve this
             // check.
-            if let Some(how) = self.postgres.as_mut().and_then(PrivatePostgres::has_ended) {
+            if let Some(how) = self.postgres.as_mut().and_then(PrivatePostgres::exit_status) {
                 // Report the exit only once. Dropping the handle stops any remaining processes.
                 self.postgres = None;
                 return DevClusterUpdate::Step(format!(
@@ -539,7 +541,7 @@ fn check_existing_cluster(layout: &Layout, plan: &DevSettings) -> Result<Digest,
     let refused = |path: PathBuf, why: String| DevError::NotAsFounded { path, why };
     let path = layout.root();
     let bytes = std::fs::read(&path).map_err(|error: io::Error| refused(path.clone(), error.to_string()))?;
-    let root = VerifiedRoot::first(&text_file::to_utf8(bytes))
+    let root = VerifiedRoot::verify_first(&text_file::to_utf8(bytes))
         .map_err(|error| refused(path.clone(), error.to_string()))?;
     let committee = root.committee();
     if committee.size().replicas() != usize::from(plan.replicas) {

@@ -167,7 +167,7 @@ pub(crate) struct ReplicaDatabase {
 }
 
 impl ReplicaDatabase {
-    pub(crate) fn of(index: u16, url: &str) -> Result<Self, DevDatabaseError> {
+    pub(crate) fn from_url(index: u16, url: &str) -> Result<Self, DevDatabaseError> {
         let replica = ReplicaIndex::new(index);
         let options = connect_options(url).map_err(|_| DevDatabaseError::Url { replica })?;
         Ok(Self { replica, options })
@@ -181,7 +181,7 @@ impl ReplicaDatabase {
             Err(error) if is_missing(&error) => self.create().await?,
             Err(error) => return Err(self.connect_error(&error)),
         };
-        let owner = owner(&mut connection).await;
+        let owner = query_database_owner(&mut connection).await;
         // The server detects a closed socket, so a failed close is harmless.
         let _ = connection.close().await;
         let owner = owner.map_err(|error| DevDatabaseError::Unreadable {
@@ -260,7 +260,7 @@ fn is_missing(error: &sqlx::Error) -> bool {
 }
 
 /// Returns the cluster and the replica that use the database, or `None` if it is unused.
-async fn owner(connection: &mut PgConnection) -> Result<Option<(Vec<u8>, i32)>, sqlx::Error> {
+async fn query_database_owner(connection: &mut PgConnection) -> Result<Option<(Vec<u8>, i32)>, sqlx::Error> {
     let used: bool = sqlx::query_scalar("SELECT to_regclass('replica_meta') IS NOT NULL")
         .fetch_one(&mut *connection)
         .await?;
@@ -286,12 +286,12 @@ mod tests {
         let text = "postgres://me:secret@host:5433/quorate_{replica}?sslmode=disable";
         let template: DatabaseTemplate = text.parse().expect("it is a template");
         assert_eq!(template.url(12), "postgres://me:secret@host:5433/quorate_r12?sslmode=disable");
-        let database = ReplicaDatabase::of(12, &template.url(12)).expect("it is a URL");
+        let database = ReplicaDatabase::from_url(12, &template.url(12)).expect("it is a URL");
         assert_eq!(database.redacted_url(), "postgres://me@host:5433/quorate_r12");
         assert!(!format!("{template:?} {:?}", database.redacted_url()).contains("secret"));
         let by_socket: DatabaseTemplate =
             "postgres:///q_{replica}?host=%2Frun%2Fpg&user=me".parse().expect("it is a template");
-        let database = ReplicaDatabase::of(0, &by_socket.url(0)).expect("it is a URL");
+        let database = ReplicaDatabase::from_url(0, &by_socket.url(0)).expect("it is a URL");
         assert_eq!(database.redacted_url(), "postgres://me@/run/pg:5432/q_r0");
     }
 

@@ -119,11 +119,11 @@ impl ProcessPlant {
     /// Returns a handle that kills the simulated system's processes from another thread. The backtest loop
     /// then reports that the simulated system has stopped.
     #[must_use]
-    pub fn stopper(&self) -> PlantStopHandle {
-        PlantStopHandle { group: self.group(), stopped: Arc::clone(&self.stopped) }
+    pub fn stop_handle(&self) -> PlantStopHandle {
+        PlantStopHandle { group: self.process_group_id(), stopped: Arc::clone(&self.stopped) }
     }
 
-    fn group(&self) -> Option<Pid> {
+    fn process_group_id(&self) -> Option<Pid> {
         i32::try_from(self.child.id()).ok().and_then(Pid::from_raw)
     }
 
@@ -149,12 +149,12 @@ impl ProcessPlant {
             let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
             group.is_none_or(|pid| !matches!(waitid(WaitId::Pid(pid), options), Ok(None)))
         };
-        while waited < EXIT_TIMEOUT && !has_ended(self.group()) {
+        while waited < EXIT_TIMEOUT && !has_ended(self.process_group_id()) {
             thread::sleep(EXIT_POLL_INTERVAL);
             waited += EXIT_POLL_INTERVAL;
         }
         let by_itself = waited < EXIT_TIMEOUT;
-        kill(self.group());
+        kill(self.process_group_id());
         self.is_reaped = true;
         self.child.wait().ok().filter(|_| by_itself)
     }
@@ -217,5 +217,14 @@ impl Drop for ProcessPlant {
         if !self.is_reaped {
             self.shut_down();
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ProcessPlant {
+    #[must_use]
+    pub fn stopper(&self) -> PlantStopHandle {
+        self.stop_handle()
     }
 }

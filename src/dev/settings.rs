@@ -185,7 +185,7 @@ impl DevSettings {
         directory: &Path,
         asked: &DevOptions,
     ) -> Result<ResolvedDevSettings, DevSettingsError> {
-        let layout = Layout::of(directory.to_owned());
+        let layout = Layout::new(directory.to_owned());
         let is_created = layout.root().exists();
         let made = Self::read(directory)?;
         if is_created && made.is_none() {
@@ -199,13 +199,13 @@ impl DevSettings {
         if let (true, Some(made)) = (is_created, &made) {
             made.check_unchanged(directory, asked)?;
         }
-        let plan = Self::merged(made, asked);
+        let plan = Self::merge_with_options(made, asked);
         plan.check_ports()?;
         Ok(ResolvedDevSettings { plan, is_created })
     }
 
     fn read(directory: &Path) -> Result<Option<Self>, DevSettingsError> {
-        let path = Self::file(directory);
+        let path = Self::settings_path(directory);
         let text = match fs::read_to_string(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -251,7 +251,7 @@ impl DevSettings {
         Ok(())
     }
 
-    fn merged(made: Option<Self>, asked: &DevOptions) -> Self {
+    fn merge_with_options(made: Option<Self>, asked: &DevOptions) -> Self {
         let made = made.unwrap_or_else(|| Self {
             version: VERSION,
             made_by: env!("CARGO_PKG_VERSION").to_owned(),
@@ -290,35 +290,35 @@ impl DevSettings {
     /// # Errors
     /// Returns [`DevSettingsError::Io`] if the file cannot be written.
     pub(crate) fn save(&self, directory: &Path) -> Result<(), DevSettingsError> {
-        let path = Self::file(directory);
+        let path = Self::settings_path(directory);
         let text = serde_json::to_vec_pretty(self).map_err(io::Error::other);
         text.and_then(|text| replace_file(&path, &text)).map_err(|error| DevSettingsError::Io { path, error })
     }
 
-    fn file(directory: &Path) -> PathBuf {
+    fn settings_path(directory: &Path) -> PathBuf {
         directory.join("dev.json")
     }
 
     /// Returns a replica's peer address and its API address.
     #[must_use]
-    pub fn replica(&self, index: u16) -> (SocketAddr, SocketAddr) {
+    pub fn replica_addresses(&self, index: u16) -> (SocketAddr, SocketAddr) {
         let peer = self.base_port + 2 * index;
-        (local(peer), local(peer + 1))
+        (loopback_address(peer), loopback_address(peer + 1))
     }
 
     /// Returns the relay's listen address.
     #[must_use]
-    pub fn otlp(&self) -> SocketAddr {
-        local(self.otlp_port)
+    pub fn otlp_address(&self) -> SocketAddr {
+        loopback_address(self.otlp_port)
     }
 
     /// Returns every address that must be free, with the flag that changes it.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (SocketAddr, &'static str)> {
         let replicas = (0..self.replicas).flat_map(|index| {
-            let (peer, http) = self.replica(index);
+            let (peer, http) = self.replica_addresses(index);
             [(peer, "--base-port"), (http, "--base-port")]
         });
-        replicas.chain([(self.otlp(), "--otlp-port")])
+        replicas.chain([(self.otlp_address(), "--otlp-port")])
     }
 }
 
@@ -331,8 +331,22 @@ fn has_journal(replica: PathBuf) -> bool {
     replica.join("journal").exists()
 }
 
-fn local(port: u16) -> SocketAddr {
+fn loopback_address(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl DevSettings {
+    #[must_use]
+    pub fn replica(&self, index: u16) -> (SocketAddr, SocketAddr) {
+        self.replica_addresses(index)
+    }
+
+    #[must_use]
+    pub fn otlp(&self) -> SocketAddr {
+        self.otlp_address()
+    }
 }
 
 #[cfg(test)]
@@ -388,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn incompatible_directories_are_rejected_with_advice() {
+    fn incompatible_directories_are_rejected_with_a_suggested_fix() {
         let plan = r#"{"version":2,"made_by":"0.1.0","replicas":4,"base_port":7100,"otlp_port":4318,"speed":"1","database":"private","policy":null}"#;
         let old = r#"{"version":1,"replicas":4,"base_port":7100,"otlp_port":4318,"speed":"1"}"#;
         let newer = plan.replace(":2,", ":3,").replace("0.1.0", "9.9.9").replace("null", "null,\"more\":1");

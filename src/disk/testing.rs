@@ -79,7 +79,7 @@ impl MemoryDisk {
         self.0.borrow().operations
     }
 
-    pub fn unsynced(&self, name: &str) -> usize {
+    pub fn unsynced_byte_count(&self, name: &str) -> usize {
         let state = self.0.borrow();
         state.files[name].bytes.len() - state.files[name].durable.len()
     }

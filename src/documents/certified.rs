@@ -112,7 +112,7 @@ impl<T: QuorumDocument> Certified<T> {
     ///
     /// # Errors
     /// Returns the [`CertificateError`] for the first committee if no committee matches.
-    pub fn verify_of_any<'a>(
+    pub fn verify_with_any_committee<'a>(
         envelope_bytes: &[u8],
         committees: impl Iterator<Item = &'a Committee>,
     ) -> Result<Self, CertificateError> {
@@ -189,6 +189,17 @@ pub fn assume_verified<T: QuorumDocument>(envelope: Envelope) -> Result<Certifie
     Ok(Certified { document, digest, signers, envelope })
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl<T: QuorumDocument> Certified<T> {
+    pub fn verify_of_any<'a>(
+        envelope_bytes: &[u8],
+        committees: impl Iterator<Item = &'a Committee>,
+    ) -> Result<Self, CertificateError> {
+        Self::verify_with_any_committee(envelope_bytes, committees)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{CertificateError, Certified};
@@ -235,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn advice_and_plans_are_not_interchangeable() {
+    fn shadow_plans_and_real_plans_are_not_interchangeable() {
         let (plan, keys) = (plan(), replica_keys());
         let advice = Advice::new(plan.clone());
         assert_eq!(advice.to_bytes(), plan.to_bytes(), "advice and plan differ only in their DSSE type");

@@ -7,8 +7,8 @@ use strum::{IntoStaticStr, VariantArray};
 
 use quorate_types::{CycleNumber, Digest, Quantity, TargetId, UnixMillis, WindowIndex};
 
-/// The value that marks an open end of an interval (rules 3): 10^20. It exceeds every threshold, but is small
-/// enough for expressions to compute with.
+/// The value that marks an open end of an interval (since rules version 3): 10^20. It exceeds every
+/// threshold, but is small enough for expressions to compute with.
 pub const UNBOUNDED: Quantity = Quantity::from_nanos(10_i128.pow(29));
 
 /// The range of possible values of an indicator, merged from the replicas' reports. If at most f reports are
@@ -64,13 +64,13 @@ impl Interval {
 
     /// Removes the upper bound.
     #[must_use]
-    pub fn or_more(self) -> Self {
+    pub fn without_upper_bound(self) -> Self {
         Self { high: self.high.max(UNBOUNDED), ..self }
     }
 
     /// Removes the lower bound.
     #[must_use]
-    pub fn or_less(self) -> Self {
+    pub fn without_lower_bound(self) -> Self {
         Self { low: self.low.min(Quantity::ZERO.minus(UNBOUNDED)), ..self }
     }
 

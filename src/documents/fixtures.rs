@@ -133,7 +133,7 @@ pub fn next_root() -> Root {
 }
 
 pub fn verified_root() -> VerifiedRoot {
-    VerifiedRoot::first(&signed_envelope(ROOT_TYPE, root().to_bytes(), &owner_keys()))
+    VerifiedRoot::verify_first(&signed_envelope(ROOT_TYPE, root().to_bytes(), &owner_keys()))
         .expect("the fixture verifies")
 }
 
@@ -148,7 +148,7 @@ pub fn operators() -> Operators {
     let operators: Vec<Operator> = root.operators().iter().map(|(_, operator)| operator.clone()).collect();
     let owners: Vec<PublicKey> = owner_keys().iter().map(SecretKey::public).collect();
     Operators::new(operators, &owners, 2)
-        .with_replicas_of(root.root().replicas.iter().map(|it| it.owner.clone()))
+        .with_replica_owners(root.root().replicas.iter().map(|it| it.owner.clone()))
 }
 
 pub fn committee() -> Committee {

@@ -16,9 +16,9 @@ mod instances;
 mod policies;
 
 pub use blast_radius::ChangingTargets;
-pub use instances::{Instances, MAX_INSTANCES, Template, some_names};
+pub use instances::{Instances, MAX_INSTANCES, Template, format_truncated_names};
 pub use policies::{
-    MAX_WITNESSES, check_capacity, check_detection, check_fallback, check_over, check_witness,
+    MAX_WITNESSES, check_capacity, check_detection, check_fallback, check_over_period, check_witness,
     referenced_policy,
 };
 
@@ -97,7 +97,7 @@ pub struct Genesis {
 impl BorshSerialize for Genesis {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         let Self { rules, parameters, targets, sources, .. } = self;
-        (rules, parameters, targets, sources, self.declared()).serialize(writer)
+        (rules, parameters, targets, sources, self.declared_policies()).serialize(writer)
     }
 }
 
@@ -151,7 +151,7 @@ impl Genesis {
     /// the additional indicators of their conditions, both in policy order.
     pub fn indicators(&self) -> impl Iterator<Item = &Indicator> {
         let own = self.policies.iter().map(|policy| &policy.indicator);
-        own.chain(self.policies.iter().flat_map(|policy| policy.condition.further_indicators()))
+        own.chain(self.policies.iter().flat_map(|policy| policy.condition.additional_indicators()))
     }
 
     /// Returns the sources that the selectors of policies and targets refer to.
@@ -437,7 +437,7 @@ const CLOCK_TOLERANCE: Millis = Millis::from_secs(2);
 impl Parameters {
     /// Returns the default parameters for these rules and this window length.
     #[must_use]
-    pub fn default_times(rules: Rules, window: Millis) -> Self {
+    pub fn defaults_for_rules(rules: Rules, window: Millis) -> Self {
         let first = Self::for_window(window);
         if !rules.has_fixed_default_grace() {
             return first;
@@ -504,6 +504,15 @@ impl Parameters {
             Some((_, why)) => Err(GenesisError::Parameters(why)),
             None => Ok(()),
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Parameters {
+    #[must_use]
+    pub fn default_times(rules: Rules, window: Millis) -> Self {
+        Self::defaults_for_rules(rules, window)
     }
 }
 

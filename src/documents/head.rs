@@ -77,12 +77,12 @@ pub struct Head {
     /// RFC 9162 tree head over the logged plans' bodies.
     pub log_root: Digest,
     /// SHA-256 of the shard's [`Roster`](crate::roster::Roster), which lists its targets' owners, agent keys
-    /// and labels (rules 3).
+    /// and labels (since rules version 3).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[borsh(skip)]
     pub roster: Option<Digest>,
     /// How long agents wait for a head with a higher number before they treat this one as stale, in
-    /// milliseconds (rules 3).
+    /// milliseconds (since rules version 3).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[borsh(skip)]
     pub stale_after: Option<Millis>,

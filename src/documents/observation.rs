@@ -40,7 +40,7 @@ impl AttributeValue {
     /// Returns whether both values are equal or have the same text, such as the number 429 and the string
     /// "429".
     #[must_use]
-    pub fn reads_like(&self, other: &Self) -> bool {
+    pub fn has_same_text(&self, other: &Self) -> bool {
         self == other
             || (std::mem::discriminant(self) != std::mem::discriminant(other)
                 && self.to_string() == other.to_string())
@@ -249,7 +249,7 @@ pub enum SeriesSummary {
         /// The distribution of the new values, or empty if it is unknown.
         buckets: Buckets,
     },
-    /// No sample in this window, although another series of the same metric has one (rules 3).
+    /// No sample in this window, although another series of the same metric has one (since rules version 3).
     Awaited(PendingSeries),
 }
 
@@ -281,7 +281,7 @@ impl SeriesSummary {
     }
 
     /// Returns whether part of the series' increase is unknown, because a data point only set the baseline of
-    /// a cumulative stream (rules 3).
+    /// a cumulative stream (since rules version 3).
     #[must_use]
     pub const fn is_partial(&self) -> bool {
         matches!(self, Self::Increase { samples: 0, .. } | Self::Distribution { samples: 0, .. })
@@ -316,7 +316,7 @@ pub enum MissedSamples {
     Nothing,
     /// Samples of any source may be missing, so the report is ignored for every source.
     Anything,
-    /// Samples of only the listed sources may be missing (rules 2).
+    /// Samples of only the listed sources may be missing (since rules version 2).
     Of(MissedSources),
 }
 
@@ -345,7 +345,7 @@ pub enum UnconfirmedSources {
     Of(BTreeSet<SourceId>),
     /// Any source may be unconfirmed.
     Anybody,
-    /// A bitmap form of `Of`, used when the names do not fit into a report header (rules 3).
+    /// A bitmap form of `Of`, used when the names do not fit into a report header (since rules version 3).
     Marked {
         /// The digest of the sources that the genesis and its policies name.
         named: Digest,
@@ -358,7 +358,7 @@ impl UnconfirmedSources {
     /// Encodes `sources` in a form that fits into a report header. `named` holds all sources that the genesis
     /// and its policies name.
     #[must_use]
-    pub fn of(sources: BTreeSet<SourceId>, named: &BTreeSet<&SourceId>, rules: Rules) -> Self {
+    pub fn from_sources(sources: BTreeSet<SourceId>, named: &BTreeSet<&SourceId>, rules: Rules) -> Self {
         if fits_in_header(&sources) {
             return Self::Of(sources);
         }
@@ -375,7 +375,7 @@ impl UnconfirmedSources {
     /// Converts a bitmap of sources back to source names. If the bitmap was built for a set other than
     /// `named`, the result is [`Self::Anybody`].
     #[must_use]
-    pub fn resolved(&self, named: &BTreeSet<&SourceId>) -> Self {
+    pub fn resolve_bitmap(&self, named: &BTreeSet<&SourceId>) -> Self {
         match self {
             Self::Marked { named: digest, bits } if *digest == Digest::of_value(named) => {
                 let is_marked =
@@ -440,7 +440,7 @@ fn fits_in_header(sources: &BTreeSet<SourceId>) -> bool {
 impl MissedSamples {
     /// Returns the most compact representation of `sources` that fits into a report header.
     #[must_use]
-    pub fn of(mut sources: MissedSources) -> Self {
+    pub fn from_sources(mut sources: MissedSources) -> Self {
         if sources == MissedSources::default() {
             return Self::Nothing;
         }
@@ -484,8 +484,8 @@ pub struct ReportHeader {
     pub replica: ReplicaIndex,
     /// The window that the report covers.
     pub window: WindowIndex,
-    /// The digest of the series selection that the report used (rules 2). If it is `None`, the report
-    /// contains all series.
+    /// The digest of the series selection that the report used (since rules version 2). If it is `None`, the
+    /// report contains all series.
     pub selection: Option<Digest>,
     /// The samples that the replica may have missed in the window.
     pub missed: MissedSamples,
@@ -608,6 +608,11 @@ impl WindowSummary {
 #[doc(hidden)]
 impl MissedSamples {
     #[must_use]
+    pub fn of(sources: MissedSources) -> Self {
+        Self::from_sources(sources)
+    }
+
+    #[must_use]
     pub fn is_of(&self, rules: Rules) -> bool {
         self.is_valid_under(rules)
     }
@@ -619,5 +624,23 @@ impl ReportHeader {
     #[must_use]
     pub fn is_of(&self, rules: Rules) -> bool {
         self.is_valid_under(rules)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl AttributeValue {
+    #[must_use]
+    pub fn reads_like(&self, other: &Self) -> bool {
+        self.has_same_text(other)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl UnconfirmedSources {
+    #[must_use]
+    pub fn of(sources: BTreeSet<SourceId>, named: &BTreeSet<&SourceId>, rules: Rules) -> Self {
+        Self::from_sources(sources, named, rules)
     }
 }

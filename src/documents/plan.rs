@@ -158,7 +158,7 @@ impl Risk {
     /// Returns the minimum number of operators who must approve a plan of this risk, regardless of its
     /// policy: none for low risk, one for medium and two for high.
     #[must_use]
-    pub const fn fewest_approvals(self) -> u32 {
+    pub const fn min_approvals(self) -> u32 {
         match self {
             Self::Low => 0,
             Self::Medium => 1,
@@ -183,7 +183,7 @@ impl DecimalValue {
     /// Converts a quantity without loss, using the fewest decimal places. Returns `None` if the digits do not
     /// fit into an `i64`.
     #[must_use]
-    pub fn exactly(value: Quantity, unit: &str) -> Option<Self> {
+    pub fn from_quantity_exact(value: Quantity, unit: &str) -> Option<Self> {
         let (mut digits, mut scale) = (value.as_nanos(), Quantity::SCALE);
         while scale > 0 && digits % 10 == 0 {
             digits /= 10;
@@ -372,6 +372,24 @@ impl Plan {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Risk {
+    #[must_use]
+    pub const fn fewest_approvals(self) -> u32 {
+        self.min_approvals()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl DecimalValue {
+    #[must_use]
+    pub fn exactly(value: Quantity, unit: &str) -> Option<Self> {
+        Self::from_quantity_exact(value, unit)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::DecimalValue;
@@ -389,7 +407,7 @@ mod tests {
         ];
         for (value, expected) in rows {
             let expected = expected.map(|(value, scale)| DecimalValue { value, scale, unit: "1".to_owned() });
-            assert_eq!(DecimalValue::exactly(value, "1"), expected, "{value}");
+            assert_eq!(DecimalValue::from_quantity_exact(value, "1"), expected, "{value}");
         }
     }
 }

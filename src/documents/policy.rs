@@ -21,7 +21,7 @@ use quorate_types::{Millis, PublicKey, Quantity, Sensitivity, ShortName, SourceI
 mod encoding;
 mod template;
 
-pub use template::{ForEach, TargetLabels, instance_name, matches, notice_name, split_instance_name};
+pub use template::{ForEach, TargetLabels, instance_name, matches, notification_name, split_instance_name};
 
 /// A filter for the series that an indicator reads. A series must match every field.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
@@ -200,7 +200,7 @@ pub enum Condition {
         /// How long the expression must be true continuously. Zero triggers immediately.
         hold: Millis,
     },
-    /// Like `Absence`, but a counter that does not increase also counts as silent (rules 3).
+    /// Like `Absence`, but a counter that does not increase also counts as silent (since rules version 3).
     Inactivity {
         /// The allowed inactivity, in thousandths of the learned interval between increases.
         after_milli_intervals: u32,
@@ -210,7 +210,7 @@ pub enum Condition {
 impl Condition {
     /// Returns the indicators that the condition reads in addition to the policy's main indicator.
     #[must_use]
-    pub fn further_indicators(&self) -> Vec<&Indicator> {
+    pub fn additional_indicators(&self) -> Vec<&Indicator> {
         match self {
             Self::Threshold { .. }
             | Self::Absence { .. }
@@ -260,9 +260,9 @@ pub enum DetectorSpec {
         /// The indicator for the amount of waiting work.
         backlog: Indicator,
     },
-    /// Detects a value that is unusually far from the series' level (rules 2).
+    /// Detects a value that is unusually far from the series' level (since rules version 2).
     Outlier,
-    /// A novelty or outlier detector with a non-default sensitivity (rules 2).
+    /// A novelty or outlier detector with a non-default sensitivity (since rules version 2).
     #[serde(skip)]
     Tuned {
         /// The detector to run.
@@ -270,7 +270,7 @@ pub enum DetectorSpec {
         /// How readily the detector reports a finding.
         sensitivity: Sensitivity,
     },
-    /// Detects that a gauge that usually varies has stopped changing (rules 2).
+    /// Detects that a gauge that usually varies has stopped changing (since rules version 2).
     Frozen,
 }
 
@@ -317,7 +317,7 @@ impl DetectorSpec {
     /// Returns this detector with the given sensitivity, or `None` if it is not tunable. Under rules 2,
     /// `holt` and `range` are aliases of `outlier`.
     #[must_use]
-    pub const fn tuned(&self, sensitivity: Sensitivity) -> Option<Self> {
+    pub const fn with_sensitivity(&self, sensitivity: Sensitivity) -> Option<Self> {
         let unusual = match self {
             Self::Novelty => TunableDetector::Novelty,
             Self::Outlier | Self::Holt | Self::Range => TunableDetector::Outlier,
@@ -373,7 +373,8 @@ pub enum ActionKind {
     Choose(ShortName),
     /// Sends one notification about the symptom.
     Notify,
-    /// Allows the target to start new work again, even if a person paused it manually (rules 3).
+    /// Allows the target to start new work again, even if a person paused it manually (since rules version
+    /// 3).
     ResumeManualPause,
 }
 
@@ -467,7 +468,7 @@ pub enum IfWorse {
     /// The change stays, because a rollback would do more harm or operators want to investigate first.
     Keep,
     /// Rolls the change back like `Rollback`, and also undoes a pause, which `Rollback` leaves in place
-    /// (rules 3).
+    /// (since rules version 3).
     Resume,
 }
 
@@ -571,9 +572,10 @@ pub struct Policy {
     pub condition: Condition,
     /// The action to take when the condition is met, if any.
     pub action: Option<PolicyAction>,
-    /// For a template, the targets for which it has instances (rules 2).
+    /// For a template, the targets for which it has instances (since rules version 2).
     pub for_each: Option<Box<ForEach>>,
-    /// The period over which the indicator's increases are summed, or `None` for a single window (rules 2).
+    /// The period over which the indicator's increases are summed, or `None` for a single window (since rules
+    /// version 2).
     pub over: Option<Millis>,
 }
 
@@ -581,7 +583,7 @@ impl Policy {
     /// Returns the selectors of all series that the policy reads.
     #[must_use]
     pub fn selectors(&self) -> Vec<&Selector> {
-        let further = self.condition.further_indicators();
+        let further = self.condition.additional_indicators();
         let read = std::iter::once(&self.indicator).chain(further).map(|indicator| &indicator.selector);
         let added_up = match &self.condition {
             Condition::Conservation { outflow, stock, .. } => vec![outflow, stock],
@@ -597,7 +599,7 @@ impl Policy {
 
     /// Returns an error message if the policy has a setting that needs newer rules than `rules`.
     #[must_use]
-    pub fn newer_setting(&self, rules: Rules) -> Option<&'static str> {
+    pub fn unsupported_setting(&self, rules: Rules) -> Option<&'static str> {
         let acts = |is: fn(&PolicyAction) -> bool| self.action.as_ref().is_some_and(is);
         if matches!(self.condition, Condition::Inactivity { .. }) && !rules.has_inactivity_condition() {
             Some("`inactive` needs rules 3: see docs/upgrade.md, or use `below = 0` with `over`")
@@ -612,7 +614,7 @@ impl Policy {
 
     /// Returns whether the policy's plans are evaluated by checking that its symptom ends.
     #[must_use]
-    pub fn is_judged(&self) -> bool {
+    pub fn evaluates_plan_effects(&self) -> bool {
         let by_symptom = match &self.condition {
             Condition::Threshold { .. } | Condition::Absence { .. } | Condition::Inactivity { .. } => true,
             // Only metrics can verify a plan, so an expression that reads only findings cannot.
@@ -702,7 +704,7 @@ impl TargetKind {
 
     /// Returns the target's state before the first plan.
     #[must_use]
-    pub const fn first_state(&self) -> DesiredState {
+    pub const fn initial_state(&self) -> DesiredState {
         match self {
             Self::Pool { initial, .. } => DesiredState::Slots { slots: *initial },
             Self::Switch { initially_paused: true } => DesiredState::Paused {},
@@ -717,7 +719,7 @@ impl TargetKind {
     /// Returns whether `state` is the right kind of state for this target. Does not check the target's
     /// limits.
     #[must_use]
-    pub const fn can_be(&self, state: DesiredState) -> bool {
+    pub const fn accepts_state_kind(&self, state: DesiredState) -> bool {
         match state {
             DesiredState::Slots { .. } => matches!(self, Self::Pool { .. }),
             DesiredState::Paused {} | DesiredState::Running {} => matches!(self, Self::Switch { .. }),
@@ -748,16 +750,22 @@ pub struct Target {
     /// The series whose sum is the pool's slot count, used to cross-check the agent's receipts. It is empty
     /// if there are none.
     pub seen: Vec<Selector>,
-    /// The target's labels, which fill the `{target.KEY}` placeholders in policy templates (rules 2).
+    /// The target's labels, which fill the `{target.KEY}` placeholders in policy templates (since rules
+    /// version 2).
     pub labels: TargetLabels,
     /// Whether the target is active or in shadow mode. In shadow mode, policies only record the plans that
-    /// they would have made for it (rules 2).
+    /// they would have made for it (since rules version 2).
     pub mode: PolicyMode,
 }
 
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl DetectorSpec {
+    #[must_use]
+    pub const fn tuned(&self, sensitivity: Sensitivity) -> Option<Self> {
+        self.with_sensitivity(sensitivity)
+    }
+
     #[must_use]
     pub const fn besides(&self) -> Option<&Indicator> {
         self.extra_indicator()
@@ -766,5 +774,37 @@ impl DetectorSpec {
     #[must_use]
     pub const fn is_of_one_value(&self) -> bool {
         self.fires_on_single_value()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Condition {
+    #[must_use]
+    pub fn further_indicators(&self) -> Vec<&Indicator> {
+        self.additional_indicators()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Policy {
+    #[must_use]
+    pub fn is_judged(&self) -> bool {
+        self.evaluates_plan_effects()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl TargetKind {
+    #[must_use]
+    pub const fn first_state(&self) -> DesiredState {
+        self.initial_state()
+    }
+
+    #[must_use]
+    pub const fn can_be(&self, state: DesiredState) -> bool {
+        self.accepts_state_kind(state)
     }
 }

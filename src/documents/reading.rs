@@ -45,7 +45,7 @@ impl IndicatorReading {
     /// event time `at` (rules ANA-A1 to ANA-A3). If so, returns the start of the silence and the allowed
     /// silence in microseconds.
     #[must_use]
-    pub fn absent_after(&self, at: UnixMillis, milli_intervals: u32) -> Option<(UnixMillis, u128)> {
+    pub fn detect_absence(&self, at: UnixMillis, milli_intervals: u32) -> Option<(UnixMillis, u128)> {
         match *self {
             // ANA-A2: an interval of at least 1 ms means that one has been learned.
             Self::NoSamples { since: Some(since), learned_interval_ms: learned @ 1.. } => {
@@ -65,7 +65,7 @@ impl Genesis {
     /// first, followed by the other indicators that its condition reads.
     #[must_use]
     pub fn readings_of(&self, policy: usize, readings: &[IndicatorReading]) -> Vec<IndicatorReading> {
-        let further = |policy: &Policy| policy.condition.further_indicators().len();
+        let further = |policy: &Policy| policy.condition.additional_indicators().len();
         let earlier = self.declarations().take_while(|(_, indices)| indices.start < policy);
         let earlier =
             earlier.map(|(declared, indices)| further(declared) * (indices.end.min(policy) - indices.start));
@@ -73,5 +73,14 @@ impl Genesis {
         let count = self.policies.get(policy).map_or(0, further);
         let indices = std::iter::once(policy).chain(begin..begin + count);
         indices.map(|index| readings.get(index).copied().unwrap_or(IndicatorReading::Unknown)).collect()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl IndicatorReading {
+    #[must_use]
+    pub fn absent_after(&self, at: UnixMillis, milli_intervals: u32) -> Option<(UnixMillis, u128)> {
+        self.detect_absence(at, milli_intervals)
     }
 }

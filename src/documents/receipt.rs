@@ -161,12 +161,12 @@ pub enum ReceiptError {
 }
 
 impl VerifiedReceipt {
-    /// Verifies a receipt like [`Self::verify_of_any`], for a single agent key.
+    /// Verifies a receipt like [`Self::verify_with_any_key`], for a single agent key.
     ///
     /// # Errors
     /// Returns a [`ReceiptError`] for the check that failed.
     pub fn verify(envelope_bytes: &[u8], agent: &PublicKey, cluster: Digest) -> Result<Self, ReceiptError> {
-        Self::verify_of_any(envelope_bytes, [agent], cluster)
+        Self::verify_with_any_key(envelope_bytes, [agent], cluster)
     }
 
     /// Verifies a receipt's JSON envelope. Checks its size, encoding and type, that exactly one of `agents`
@@ -175,7 +175,7 @@ impl VerifiedReceipt {
     ///
     /// # Errors
     /// Returns a [`ReceiptError`] for the check that failed.
-    pub fn verify_of_any<'a>(
+    pub fn verify_with_any_key<'a>(
         envelope_bytes: &[u8],
         agents: impl IntoIterator<Item = &'a PublicKey>,
         cluster: Digest,
@@ -233,6 +233,18 @@ fn parse(body: &[u8]) -> Result<Receipt, ReceiptError> {
         return Err(ReceiptError::Body(format!("unsupported format version {}", receipt.v)));
     }
     Ok(receipt)
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl VerifiedReceipt {
+    pub fn verify_of_any<'a>(
+        envelope_bytes: &[u8],
+        agents: impl IntoIterator<Item = &'a PublicKey>,
+        cluster: Digest,
+    ) -> Result<Self, ReceiptError> {
+        Self::verify_with_any_key(envelope_bytes, agents, cluster)
+    }
 }
 
 #[cfg(test)]
@@ -301,7 +313,7 @@ mod tests {
             &[agent_key(), SecretKey::from_seed(&[8; 32])],
         );
         let of_any =
-            VerifiedReceipt::verify_of_any(&two, [&agent_key().public(), &stranger], receipt().cluster);
+            VerifiedReceipt::verify_with_any_key(&two, [&agent_key().public(), &stranger], receipt().cluster);
         assert_eq!(of_any, Err(ReceiptError::Signatures(2)));
         let later = signed_by_agent(RECEIPT_TYPE, Receipt { v: 2, ..receipt() }.to_bytes());
         assert!(matches!(verify(&later), Err(ReceiptError::Body(_))));

@@ -133,7 +133,7 @@ impl Root {
     /// Returns [`RootError`] if the key is not an owner's, or if `earlier` is for a different root or has an
     /// invalid signature.
     pub fn sign(&self, earlier: Option<&Envelope>, key: &SecretKey) -> Result<Envelope, RootError> {
-        self.sign_as_one_of(&self.first_owners()?, earlier, key)
+        self.sign_as_one_of(&self.validate_first_root()?, earlier, key)
     }
 
     fn sign_as_one_of(
@@ -160,7 +160,7 @@ impl Root {
     }
 
     /// Returns the names of the owners with a valid signature in this envelope, in the root's order.
-    pub fn signed_by<'a>(&'a self, envelope: &'a Envelope) -> impl Iterator<Item = &'a str> {
+    pub fn signing_owners<'a>(&'a self, envelope: &'a Envelope) -> impl Iterator<Item = &'a str> {
         let signed = pae(ROOT_TYPE, envelope.unverified_body());
         let has_signed = move |owner: &&RootOwner| {
             let key = PublicKey::from_bytes(owner.ed25519.as_bytes());
@@ -178,13 +178,13 @@ impl Root {
     /// # Errors
     /// Returns an [`UnsignedRootError`] for the first problem.
     pub fn check(&self, genesis: &Genesis) -> Result<(), UnsignedRootError> {
-        let (keys, operators) = self.members(&self.first_owners()?)?;
+        let (keys, operators) = self.validate_members(&self.validate_first_root()?)?;
         Committee::new(Digest::ZERO, self.epoch, keys).map_err(RootError::from)?;
         Ok(self.check_genesis(&operators, genesis)?)
     }
 
     /// Checks that this is a well-formed first root, and returns its owners' keys.
-    fn first_owners(&self) -> Result<Vec<PublicKey>, RootError> {
+    fn validate_first_root(&self) -> Result<Vec<PublicKey>, RootError> {
         let refused = |why: &str| Err(RootError::Body(why.to_owned()));
         if self.v != 1 || self.epoch != Epoch::new(1) {
             return refused("the first root must have `v` 1 and `epoch` 1");
@@ -219,7 +219,7 @@ impl Root {
 
     /// Returns the replicas' keys and the operators. First checks that no key is used for more than one role
     /// (replica, owner or operator), and that every replica and operator belongs to an owner.
-    fn members(&self, owners: &[PublicKey]) -> Result<(Vec<PublicKey>, Operators), RootError> {
+    fn validate_members(&self, owners: &[PublicKey]) -> Result<(Vec<PublicKey>, Operators), RootError> {
         let keys =
             decode_keys(self.replicas.iter().map(|replica| (replica.owner.as_str(), replica.ed25519)))?;
         let named = self.operators.iter().map(|operator| (operator.name.as_str(), operator.ed25519));
@@ -232,7 +232,7 @@ impl Root {
             owner: operator.owner.clone(),
         });
         let operators = Operators::new(operators, owners, self.owner_threshold as usize);
-        Ok((keys, operators.with_replicas_of(self.replicas.iter().map(|replica| replica.owner.clone()))))
+        Ok((keys, operators.with_replica_owners(self.replicas.iter().map(|replica| replica.owner.clone()))))
     }
 
     fn check_genesis(&self, operators: &Operators, genesis: &Genesis) -> Result<(), GenesisMismatch> {
@@ -314,7 +314,7 @@ impl Operators {
 
     /// Sets the owner of each replica, in committee order.
     #[must_use]
-    pub fn with_replicas_of(self, owners: impl IntoIterator<Item = String>) -> Self {
+    pub fn with_replica_owners(self, owners: impl IntoIterator<Item = String>) -> Self {
         Self { replica_owners: owners.into_iter().collect(), ..self }
     }
 
@@ -375,7 +375,7 @@ impl Operators {
 
     /// Returns whether the key belongs to an operator or an owner.
     #[must_use]
-    pub fn has_role(&self, key: &PublicKey) -> bool {
+    pub fn is_operator_or_owner(&self, key: &PublicKey) -> bool {
         self.by_key(key.id()).is_some() || self.is_owner(key.id())
     }
 
@@ -467,13 +467,13 @@ impl VerifiedRoot {
     ///
     /// # Errors
     /// Returns a [`RootError`] for the check that failed.
-    pub fn first(envelope_bytes: &[u8]) -> Result<Self, RootError> {
+    pub fn verify_first(envelope_bytes: &[u8]) -> Result<Self, RootError> {
         let envelope = Envelope::from_json(envelope_bytes)?;
         let root: Root = from_strict_json(envelope.unverified_body())
             .map_err(|error| RootError::Body(error.to_string()))?;
-        let owners = root.first_owners()?;
+        let owners = root.validate_first_root()?;
         envelope.verify(ROOT_TYPE, &owners, root.owner_threshold as usize)?;
-        let (keys, operators) = root.members(&owners)?;
+        let (keys, operators) = root.validate_members(&owners)?;
         let cluster = Digest::of(envelope.unverified_body());
         let committee = Committee::new(cluster, root.epoch, keys)?;
         Ok(Self { root, committee, operators, envelope })
@@ -524,7 +524,7 @@ impl VerifiedRoot {
     ///
     /// # Errors
     /// Returns a [`GenesisMismatch`] for the first failed check.
-    pub fn check_in_force(&self, genesis: &Genesis) -> Result<(), GenesisMismatch> {
+    pub fn check_current_genesis(&self, genesis: &Genesis) -> Result<(), GenesisMismatch> {
         self.root.check_targets(genesis)?;
         self.operators.check_approvals(genesis, &genesis.policies)
     }
@@ -609,7 +609,10 @@ fn check_roles(
 fn check_operators(root: &Root) -> Result<(), RootError> {
     let refused = |what: String| Err(RootError::Body(what));
     if root.operators.len() > MAX_OPERATORS {
-        return refused(format!("the root lists {} operators; at most {MAX_OPERATORS} are allowed", root.operators.len()));
+        return refused(format!(
+            "the root lists {} operators; at most {MAX_OPERATORS} are allowed",
+            root.operators.len()
+        ));
     }
     let mut names = BTreeSet::new();
     for operator in &root.operators {
@@ -641,9 +644,39 @@ fn decode_keys<'a>(keys: impl Iterator<Item = (&'a str, Digest)>) -> Result<Vec<
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl VerifiedRoot {
+    pub fn first(envelope_bytes: &[u8]) -> Result<Self, RootError> {
+        Self::verify_first(envelope_bytes)
+    }
+
+    pub fn check_in_force(&self, genesis: &Genesis) -> Result<(), GenesisMismatch> {
+        self.check_current_genesis(genesis)
+    }
+
     #[must_use]
     pub fn beginning_at(self, origin: EpochOrigin) -> Self {
         self.with_origin(origin)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Root {
+    pub fn signed_by<'a>(&'a self, envelope: &'a Envelope) -> impl Iterator<Item = &'a str> {
+        self.signing_owners(envelope)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Operators {
+    #[must_use]
+    pub fn with_replicas_of(self, owners: impl IntoIterator<Item = String>) -> Self {
+        self.with_replica_owners(owners)
+    }
+
+    #[must_use]
+    pub fn has_role(&self, key: &PublicKey) -> bool {
+        self.is_operator_or_owner(key)
     }
 }
 
@@ -654,7 +687,7 @@ mod tests {
     use quorate_types::{Digest, EnvelopeError, Epoch, SecretKey};
 
     fn verify_as_first_root(root: &Root) -> Result<VerifiedRoot, RootError> {
-        VerifiedRoot::first(&signed_envelope(ROOT_TYPE, root.to_bytes(), &owner_keys()[..3]))
+        VerifiedRoot::verify_first(&signed_envelope(ROOT_TYPE, root.to_bytes(), &owner_keys()[..3]))
     }
 
     #[test]
@@ -673,7 +706,7 @@ mod tests {
     fn a_root_signed_by_too_few_owners_is_rejected() {
         let envelope = signed_envelope(ROOT_TYPE, root().to_bytes(), &owner_keys()[..2]);
         assert_eq!(
-            VerifiedRoot::first(&envelope),
+            VerifiedRoot::verify_first(&envelope),
             Err(RootError::Envelope(EnvelopeError::TooFewSignatures { got: 2, needed: 3 }))
         );
     }
@@ -682,7 +715,7 @@ mod tests {
     fn replicas_cannot_sign_a_root_for_the_owners() {
         let envelope = signed_envelope(ROOT_TYPE, root().to_bytes(), &replica_keys());
         assert!(matches!(
-            VerifiedRoot::first(&envelope),
+            VerifiedRoot::verify_first(&envelope),
             Err(RootError::Envelope(EnvelopeError::UnknownKey(_)))
         ));
     }
@@ -744,8 +777,11 @@ mod tests {
             envelope = Some(root.sign(envelope.as_ref(), owner).expect("it is an owner"));
         }
         let envelope = envelope.expect("three have signed");
-        assert_eq!(VerifiedRoot::first(&envelope.to_json()).map(|verified| verified.root), Ok(root.clone()));
-        assert_eq!(root.signed_by(&envelope).collect::<Vec<_>>(), ["owner-0", "owner-1", "owner-2"]);
+        assert_eq!(
+            VerifiedRoot::verify_first(&envelope.to_json()).map(|verified| verified.root),
+            Ok(root.clone())
+        );
+        assert_eq!(root.signing_owners(&envelope).collect::<Vec<_>>(), ["owner-0", "owner-1", "owner-2"]);
         assert_eq!(root.sign(None, &replica_keys()[0]), Err(RootError::NotAnOwner));
         let other = Root { owner_threshold: 2, ..root };
         assert_eq!(other.sign(Some(&envelope), &owners[3]), Err(RootError::OtherRoot));
@@ -757,7 +793,7 @@ mod tests {
         for index in 0..envelope.len() {
             let mut changed = envelope.clone();
             changed[index] ^= 1;
-            assert!(VerifiedRoot::first(&changed).is_err(), "byte {index}");
+            assert!(VerifiedRoot::verify_first(&changed).is_err(), "byte {index}");
         }
     }
 }

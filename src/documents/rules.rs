@@ -59,7 +59,7 @@ impl Rules {
 
     /// Returns the rules with this version number, or `None` if this release does not support them.
     #[must_use]
-    pub const fn numbered(number: u32) -> Option<Self> {
+    pub const fn from_number(number: u32) -> Option<Self> {
         match number {
             1 => Some(Self::One),
             2 => Some(Self::Two),
@@ -96,7 +96,7 @@ impl Rules {
                     format!("the data uses rules {number}, which this version of quorate does not support");
                 io::Error::new(io::ErrorKind::InvalidData, why)
             };
-            rules = Self::numbered(number).filter(|rules| rules.is_numbered()).ok_or_else(unknown)?;
+            rules = Self::from_number(number).filter(|rules| rules.is_numbered()).ok_or_else(unknown)?;
             begun.set_position(first.len() as u64);
         }
         Ok((rules, io::Read::chain(begun, reader)))
@@ -286,6 +286,15 @@ impl BorshSerialize for Rules {
 impl fmt::Display for Rules {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "rules {}", self.number())
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Rules {
+    #[must_use]
+    pub const fn numbered(number: u32) -> Option<Self> {
+        Self::from_number(number)
     }
 }
 

@@ -60,7 +60,7 @@ pub const BUNDLE_BYTES_KEPT: usize = 8 * 1024 * 1024;
 pub const PLANS_KEPT_PER_TARGET: usize = 64;
 
 /// The maximum number of plans in one response. It keeps a response under 2 MiB even with the largest plans.
-pub const PLANS_PER_ANSWER: usize = 16;
+pub const MAX_PLANS_PER_RESPONSE: usize = 16;
 
 /// The documents that a replica serves to agents. Clones share the documents.
 #[derive(Clone, Debug)]
@@ -92,12 +92,12 @@ impl Feed {
     /// Creates a feed for these targets, with one root.
     #[must_use]
     pub fn new(root: VerifiedRoot, targets: impl IntoIterator<Item = TargetId>) -> Self {
-        Self::of(Roots::new(root), targets)
+        Self::with_roots(Roots::new(root), targets)
     }
 
     /// Creates a feed for these targets, with a chain of roots.
     #[must_use]
-    pub fn of(roots: Roots, targets: impl IntoIterator<Item = TargetId>) -> Self {
+    pub fn with_roots(roots: Roots, targets: impl IntoIterator<Item = TargetId>) -> Self {
         Self {
             roots,
             heads: BTreeMap::new(),
@@ -175,13 +175,13 @@ impl Feed {
     /// Applies `edit` to a target's plans, and updates the feed's memory usage and eviction order to match.
     fn edit_plans(&mut self, target: &TargetId, edit: impl FnOnce(&mut TargetPlans)) {
         let Some(plans) = self.plans.get_mut(target) else { return };
-        if let Some(cycle) = plans.superseded_in() {
+        if let Some(cycle) = plans.eviction_cycle() {
             self.evictable.remove(&(cycle, target.clone()));
         }
-        self.bytes -= plans.older_bytes();
+        self.bytes -= plans.superseded_plan_bytes();
         edit(plans);
-        self.bytes += plans.older_bytes();
-        self.evictable.extend(plans.superseded_in().map(|cycle| (cycle, target.clone())));
+        self.bytes += plans.superseded_plan_bytes();
+        self.evictable.extend(plans.eviction_cycle().map(|cycle| (cycle, target.clone())));
     }
 
     /// Drops history until the feed fits its budget, or only current documents are left.
@@ -199,7 +199,7 @@ impl Feed {
 
     /// Replaces all plans with each target's newest plan from a checkpoint, because the plans served so far
     /// may differ from the logged ones.
-    pub fn restart_plans(&mut self, newest: impl IntoIterator<Item = Arc<Certified<Plan>>>) {
+    pub fn replace_plans(&mut self, newest: impl IntoIterator<Item = Arc<Certified<Plan>>>) {
         let targets: Vec<_> = self.plans.keys().cloned().collect();
         for target in targets {
             self.edit_plans(&target, |plans| plans.kept.clear());
@@ -246,7 +246,7 @@ impl Feed {
     }
 
     /// Drops the shadow-mode plans of all policies that are not in `in_force`.
-    pub fn keep_advice_of(&mut self, in_force: &[Policy]) {
+    pub fn retain_advice_for(&mut self, in_force: &[Policy]) {
         let in_force: BTreeSet<Digest> = in_force.iter().map(Digest::of_value).collect();
         let outdated = self.advice.extract_if(.., |_, it| !in_force.contains(&it.document().plan().policy));
         self.bytes -= outdated.map(|(_, advice)| estimate_bytes(&advice)).sum::<usize>();
@@ -272,7 +272,7 @@ impl Feed {
     /// Returns the root that started this epoch.
     #[must_use]
     pub fn root(&self, epoch: Epoch) -> Option<&Arc<VerifiedRoot>> {
-        self.roots.of(epoch)
+        self.roots.for_epoch(epoch)
     }
 
     /// Returns the newest head of a shard.
@@ -291,12 +291,12 @@ impl Feed {
             .collect()
     }
 
-    /// Returns up to [`PLANS_PER_ANSWER`] logged plans of a target whose sequence number is above `after`,
-    /// oldest first. Returns `None` if the target is unknown.
+    /// Returns up to [`MAX_PLANS_PER_RESPONSE`] logged plans of a target whose sequence number is above
+    /// `after`, oldest first. Returns `None` if the target is unknown.
     #[must_use]
     pub fn plans_after(&self, target: &TargetId, after: CycleNumber) -> Option<Vec<Arc<Certified<Plan>>>> {
         let newer = self.plans(target)?.iter().filter(|plan| plan.document().seq > after);
-        Some(newer.take(PLANS_PER_ANSWER).cloned().collect())
+        Some(newer.take(MAX_PLANS_PER_RESPONSE).cloned().collect())
     }
 
     /// Returns a target's plans that are in memory, oldest first, or `None` if there is no such target.
@@ -333,21 +333,21 @@ impl TargetPlans {
     }
 
     fn next_to_evict(&self) -> Option<usize> {
-        self.older().position(|plan| plan.document().seq != self.named)
+        self.superseded_plans().position(|plan| plan.document().seq != self.named)
     }
 
     /// Returns the cycle in which the next plan to evict was superseded. The plan's own age is irrelevant,
     /// because an agent may still need a month-old plan that was replaced a second ago.
-    fn superseded_in(&self) -> Option<CycleNumber> {
+    fn eviction_cycle(&self) -> Option<CycleNumber> {
         self.kept.get(self.next_to_evict()? + 1).map(|successor| successor.document().seq)
     }
 
-    fn older(&self) -> impl Iterator<Item = &Arc<Certified<Plan>>> {
+    fn superseded_plans(&self) -> impl Iterator<Item = &Arc<Certified<Plan>>> {
         self.kept.iter().take(self.kept.len().saturating_sub(1))
     }
 
-    fn older_bytes(&self) -> usize {
-        self.older().map(|plan| estimate_bytes(plan)).sum()
+    fn superseded_plan_bytes(&self) -> usize {
+        self.superseded_plans().map(|plan| estimate_bytes(plan)).sum()
     }
 }
 
@@ -360,6 +360,19 @@ fn estimate_bytes<T: QuorumDocument>(document: &Certified<T>) -> usize {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl Feed {
+    #[must_use]
+    pub fn of(roots: Roots, targets: impl IntoIterator<Item = TargetId>) -> Self {
+        Self::with_roots(roots, targets)
+    }
+
+    pub fn restart_plans(&mut self, newest: impl IntoIterator<Item = Arc<Certified<Plan>>>) {
+        self.replace_plans(newest);
+    }
+
+    pub fn keep_advice_of(&mut self, in_force: &[Policy]) {
+        self.retain_advice_for(in_force);
+    }
+
     pub fn know(&mut self, targets: impl IntoIterator<Item = TargetId>) {
         self.add_targets(targets);
     }
@@ -374,8 +387,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::{
-        BUNDLE_BYTES_KEPT, Feed, MAX_BUNDLES, PLANS_KEPT_PER_TARGET, PLANS_PER_ANSWER, RestoredDocuments,
-        estimate_bytes,
+        BUNDLE_BYTES_KEPT, Feed, MAX_BUNDLES, MAX_PLANS_PER_RESPONSE, PLANS_KEPT_PER_TARGET,
+        RestoredDocuments, estimate_bytes,
     };
     use quorate_documents::{
         fixtures::{certified_head, certified_plan, head, head_of, plan, target, verified_root},
@@ -388,7 +401,7 @@ mod tests {
         Feed::new(verified_root(), [target()])
     }
 
-    fn numbers(feed: &Feed, after: u64) -> Vec<u64> {
+    fn plan_numbers_after(feed: &Feed, after: u64) -> Vec<u64> {
         let plans = feed.plans_after(&target(), CycleNumber::new(after)).expect("the target is known");
         plans.iter().map(|plan| plan.document().seq.number()).collect()
     }
@@ -399,9 +412,9 @@ mod tests {
         for seq in [3, 7, 9] {
             assert!(feed.log_plan(certified_plan(&Plan { seq: CycleNumber::new(seq), ..plan() })));
         }
-        assert_eq!(numbers(&feed, 0), [3, 7, 9]);
-        assert_eq!(numbers(&feed, 3), [7, 9]);
-        assert_eq!(numbers(&feed, 9), [0; 0]);
+        assert_eq!(plan_numbers_after(&feed, 0), [3, 7, 9]);
+        assert_eq!(plan_numbers_after(&feed, 3), [7, 9]);
+        assert_eq!(plan_numbers_after(&feed, 9), [0; 0]);
     }
 
     #[test]
@@ -430,7 +443,7 @@ mod tests {
         Plan { target: target.clone(), seq: CycleNumber::new(seq), ..plan() }
     }
 
-    fn kept(feed: &Feed, target: &TargetId) -> Vec<u64> {
+    fn stored_plan_numbers(feed: &Feed, target: &TargetId) -> Vec<u64> {
         feed.plans(target).into_iter().flatten().map(|plan| plan.document().seq.number()).collect()
     }
 
@@ -448,7 +461,10 @@ mod tests {
             assert!(feed.log_plan(certified_plan(&plan_of(target, seq))));
             assert!(feed.bytes <= feed.budget_bytes);
         }
-        assert_eq!([&a, &b, &c].map(|it| kept(&feed, it)), [vec![10, 15], vec![12], vec![13, 14]]);
+        assert_eq!(
+            [&a, &b, &c].map(|it| stored_plan_numbers(&feed, it)),
+            [vec![10, 15], vec![12], vec![13, 14]]
+        );
     }
 
     #[test]
@@ -459,7 +475,7 @@ mod tests {
         }
         let bundles = [1, 2].map(|byte| vec![byte; feed.budget_bytes + 1]);
         bundles.iter().for_each(|bundle| feed.keep_bundle(bundle.as_slice().into()));
-        assert_eq!(kept(&feed, &a), [11]);
+        assert_eq!(stored_plan_numbers(&feed, &a), [11]);
         assert_eq!(bundles.map(|bundle| feed.bundle(Digest::of(&bundle)).is_some()), [false, true]);
     }
 
@@ -470,10 +486,10 @@ mod tests {
         feed.log_plan(certified_plan(&plans[0]));
         feed.publish_head(certified_head(&head_of(1, Mode::Act, &plans[0])));
         plans[1..].iter().for_each(|plan| assert!(feed.log_plan(certified_plan(plan))));
-        assert_eq!(numbers(&feed, 9), [10, 12]);
+        assert_eq!(plan_numbers_after(&feed, 9), [10, 12]);
         let newer = certified_head(&head_of(2, Mode::Act, &plans[2]));
         feed.publish_head(newer.clone());
-        assert_eq!((numbers(&feed, 9), feed.bytes), (vec![12], estimate_bytes(&newer)));
+        assert_eq!((plan_numbers_after(&feed, 9), feed.bytes), (vec![12], estimate_bytes(&newer)));
     }
 
     #[test]
@@ -484,7 +500,7 @@ mod tests {
         }
         feed.set_targets([b.clone()].into());
         assert_eq!((feed.plans.len(), feed.evictable.len(), feed.bytes), (1, 0, 0));
-        assert_eq!(kept(&feed, &b), [12]);
+        assert_eq!(stored_plan_numbers(&feed, &b), [12]);
         assert!(!feed.log_plan(certified_plan(&plan_of(&a, 13))));
     }
 
@@ -494,7 +510,7 @@ mod tests {
         assert!(feed.log_plan(certified_plan(&plan())));
         assert!(!feed.log_plan(certified_plan(&plan())));
         assert!(!feed.log_plan(certified_plan(&Plan { seq: CycleNumber::new(1), ..plan() })));
-        assert_eq!(numbers(&feed, 0), [37]);
+        assert_eq!(plan_numbers_after(&feed, 0), [37]);
     }
 
     #[test]
@@ -504,10 +520,10 @@ mod tests {
         for seq in 1..=last {
             assert!(feed.log_plan(certified_plan(&Plan { seq: CycleNumber::new(seq), ..plan() })));
         }
-        let served = numbers(&feed, 0);
-        assert_eq!(served.len(), PLANS_PER_ANSWER);
+        let served = plan_numbers_after(&feed, 0);
+        assert_eq!(served.len(), MAX_PLANS_PER_RESPONSE);
         assert_eq!(served[0], 6);
-        assert_eq!(numbers(&feed, last - 1), [last]);
+        assert_eq!(plan_numbers_after(&feed, last - 1), [last]);
     }
 
     #[test]
@@ -517,23 +533,23 @@ mod tests {
         for seq in [3, 9] {
             assert!(feed.log_plan(logged(seq)));
         }
-        feed.restart_plans([Arc::new(logged(7))]);
-        assert_eq!(numbers(&feed, 0), [7]);
+        feed.replace_plans([Arc::new(logged(7))]);
+        assert_eq!(plan_numbers_after(&feed, 0), [7]);
         assert!(feed.log_plan(logged(8)), "logging continues from the restored plan");
-        assert_eq!(numbers(&feed, 0), [7, 8]);
+        assert_eq!(plan_numbers_after(&feed, 0), [7, 8]);
     }
 
     #[test]
     fn documents_from_before_a_restart_are_merged_with_the_restored_plans() {
         let logged = |seq| certified_plan(&Plan { seq: CycleNumber::new(seq), ..plan() });
         let mut feed = feed();
-        feed.restart_plans([Arc::new(logged(7))]);
+        feed.replace_plans([Arc::new(logged(7))]);
         let bundle: Arc<[u8]> = [1, 2].as_slice().into();
         feed.restore(RestoredDocuments {
             plans: [3, 7, 9].map(logged).into(),
             bundles: vec![Arc::clone(&bundle)],
         });
-        assert_eq!(numbers(&feed, 0), [3, 7, 9]);
+        assert_eq!(plan_numbers_after(&feed, 0), [3, 7, 9]);
         assert_eq!(feed.bundle(Digest::of(&bundle)), Some(&bundle));
         assert!(
             !feed.log_plan(logged(9)) && feed.log_plan(logged(10)),
@@ -541,7 +557,7 @@ mod tests {
         );
         let many: Vec<_> = (20..20 + PLANS_KEPT_PER_TARGET as u64).map(logged).collect();
         feed.restore(RestoredDocuments { plans: many, bundles: Vec::new() });
-        assert_eq!(numbers(&feed, 0)[0], 20);
+        assert_eq!(plan_numbers_after(&feed, 0)[0], 20);
     }
 
     #[test]
@@ -550,7 +566,7 @@ mod tests {
         let other = TargetId::new("other").expect("a valid name");
         assert!(feed.plans_after(&other, CycleNumber::ZERO).is_none());
         assert!(!feed.log_plan(certified_plan(&Plan { target: other, ..plan() })));
-        assert_eq!(numbers(&feed, 0), [0; 0]);
+        assert_eq!(plan_numbers_after(&feed, 0), [0; 0]);
         assert!(feed.root(Epoch::new(1)).is_some());
         assert!(feed.root(Epoch::new(2)).is_none());
     }

@@ -60,7 +60,7 @@ pub fn verify_documents(
     plan: &[u8],
     head: Option<&[u8]>,
 ) -> Result<VerifiedDocuments, DocumentsRefusal> {
-    verify_by(&Roots::new(VerifiedRoot::pinned(root)?), plan, head)
+    verify_by(&Roots::new(VerifiedRoot::verify_pinned(root)?), plan, head)
 }
 
 /// Works like [`verify_documents`], for documents from the epoch of any of these roots.
@@ -72,15 +72,16 @@ pub fn verify_by(
     plan: &[u8],
     head: Option<&[u8]>,
 ) -> Result<VerifiedDocuments, DocumentsRefusal> {
-    let plan = Certified::<Plan>::verify_of_any(plan, roots.committees()).map_err(DocumentsRefusal::Plan)?;
-    let root = roots.of(plan.document().epoch).unwrap_or_else(|| roots.newest());
+    let plan = Certified::<Plan>::verify_with_any_committee(plan, roots.committees())
+        .map_err(DocumentsRefusal::Plan)?;
+    let root = roots.for_epoch(plan.document().epoch).unwrap_or_else(|| roots.newest());
     let document = plan.document();
     check_time_order(document).map_err(DocumentsRefusal::PlanFields)?;
     if !is_within_limits(document) {
         return Err(DocumentsRefusal::Limits);
     }
     let head = head
-        .map(|head| Certified::<Head>::verify_of_any(head, roots.committees()))
+        .map(|head| Certified::<Head>::verify_with_any_committee(head, roots.committees()))
         .transpose()
         .map_err(DocumentsRefusal::Head)?;
     if let Some(head) = &head {

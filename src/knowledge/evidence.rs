@@ -215,7 +215,7 @@ impl VerifiedEvidence {
     /// # Errors
     /// Returns an [`EvidenceError`] if the evidence does not prove an offence.
     pub fn verify(evidence: Evidence, committee: &Committee) -> Result<Self, EvidenceError> {
-        Self::verify_at(evidence, None, committee)
+        Self::verify_with_signature_index(evidence, None, committee)
     }
 
     /// Verifies evidence. If `index` is given, it checks only the signature at that index in a proposal's
@@ -226,12 +226,12 @@ impl VerifiedEvidence {
     ///
     /// # Errors
     /// The same as [`Self::verify`].
-    pub fn verify_at(
+    pub fn verify_with_signature_index(
         evidence: Evidence,
         index: Option<u16>,
         committee: &Committee,
     ) -> Result<Self, EvidenceError> {
-        let EvidenceClaim { offender, kind, slot } = EvidenceClaim::of(&evidence, committee)?;
+        let EvidenceClaim { offender, kind, slot } = EvidenceClaim::from_evidence(&evidence, committee)?;
         let key = committee.key(offender).ok_or(EvidenceError::Stranger(offender))?;
         let check = |signed: &SignedStatement| {
             let verified = key.verify(&signed.bytes, &signed.signature);
@@ -241,8 +241,8 @@ impl VerifiedEvidence {
             Evidence::Contradiction { statements, .. } => statements.iter().try_for_each(check)?,
             Evidence::InvalidCertificate { proposal, certificates, .. } => {
                 check(proposal)?;
-                if is_entitled(&evidence, committee) {
-                    check_invalid(certificates, index, committee)?;
+                if is_proposer_entitled(&evidence, committee) {
+                    require_invalid_certificate(certificates, index, committee)?;
                 }
             }
         }
@@ -328,7 +328,7 @@ impl VerifiedEvidence {
         if document == proven {
             return Ok(verified);
         }
-        let (claimed, proven) = (document.claim(), proven.claim());
+        let (claimed, proven) = (document.describe_offence(), proven.describe_offence());
         Err(EvidenceError::OtherClaim { claimed, proven })
     }
 
@@ -348,7 +348,7 @@ impl VerifiedEvidence {
             kind: self.kind,
             about: self.slot.to_string(),
             digest: self.digest,
-            statements: statements.iter().map(Base64Statement::of).collect(),
+            statements: statements.iter().map(Base64Statement::encode).collect(),
             certificates: base64().encode(certificates),
         }
     }
@@ -383,12 +383,12 @@ struct Base64Statement {
 }
 
 impl Base64Statement {
-    fn of(statement: &SignedStatement) -> Self {
+    fn encode(statement: &SignedStatement) -> Self {
         let SignedStatement { bytes, signature } = statement;
         Self { statement: base64().encode(bytes), signature: base64().encode(signature.as_bytes()) }
     }
 
-    fn read(&self) -> Result<SignedStatement, EvidenceError> {
+    fn decode(&self) -> Result<SignedStatement, EvidenceError> {
         let signature: [u8; 64] = decode_base64("signature", &self.signature)?
             .try_into()
             .map_err(|_| EvidenceError::Malformed("a signature must be 64 bytes long".to_owned()))?;
@@ -404,10 +404,10 @@ impl EvidenceDocument {
         let certificates = decode_base64("certificates", &self.certificates)?;
         match self.statements.as_slice() {
             [first, second] if certificates.is_empty() => {
-                Ok(Evidence::Contradiction { offender, statements: [first.read()?, second.read()?] })
+                Ok(Evidence::Contradiction { offender, statements: [first.decode()?, second.decode()?] })
             }
             [proposal] => {
-                Ok(Evidence::InvalidCertificate { offender, proposal: proposal.read()?, certificates })
+                Ok(Evidence::InvalidCertificate { offender, proposal: proposal.decode()?, certificates })
             }
             _ => Err(EvidenceError::Malformed(
                 "expected either two statements, or one statement with certificates".to_owned(),
@@ -416,7 +416,7 @@ impl EvidenceDocument {
     }
 
     /// Describes what the document claims to prove.
-    fn claim(&self) -> String {
+    fn describe_offence(&self) -> String {
         let Self { document_type, cluster, epoch, replica, keyid, kind, about, digest, .. } = self;
         let kind = kind.as_str();
         format!(
@@ -443,7 +443,7 @@ impl EvidenceClaim {
     ///
     /// # Errors
     /// Returns an [`EvidenceError`] if the evidence is not well-formed.
-    pub fn of(evidence: &Evidence, committee: &Committee) -> Result<Self, EvidenceError> {
+    pub fn from_evidence(evidence: &Evidence, committee: &Committee) -> Result<Self, EvidenceError> {
         let offender = evidence.offender();
         let (kind, slot) = match evidence {
             Evidence::Contradiction { statements: [first, second], .. } => {
@@ -476,7 +476,7 @@ impl EvidenceClaim {
 /// Returns whether every report in the evidence is valid under these rules. Programs that support only older
 /// rules cannot decode newer reports.
 #[must_use]
-pub fn is_known_to(evidence: &Evidence, rules: Rules) -> bool {
+pub fn is_supported_by_rules(evidence: &Evidence, rules: Rules) -> bool {
     let Evidence::Contradiction { statements, .. } = evidence else { return true };
     statements.iter().filter_map(|signed| ParsedStatement::read(&signed.bytes)).all(|statement| {
         if statement.kind == StatementKind::Conduct {
@@ -491,7 +491,7 @@ pub fn is_known_to(evidence: &Evidence, rules: Rules) -> bool {
 /// must be the view's leader, and the certificates must justify entering the view (HS-B2). Returns `true` for
 /// other kinds of evidence.
 #[must_use]
-pub fn is_entitled(evidence: &Evidence, committee: &Committee) -> bool {
+pub fn is_proposer_entitled(evidence: &Evidence, committee: &Committee) -> bool {
     let Evidence::InvalidCertificate { offender, proposal, certificates } = evidence else { return true };
     let view = proposal_view(proposal, certificates, committee);
     let (Ok(view), Ok((justify, entry))) =
@@ -596,7 +596,7 @@ fn proposal_view(
 
 /// Succeeds if one of a proposal's certificates is invalid. Checks only the signature at index `index` if it
 /// is given, and otherwise all signatures.
-fn check_invalid(
+fn require_invalid_certificate(
     certificates: &[u8],
     index: Option<u16>,
     committee: &Committee,
@@ -616,7 +616,7 @@ fn check_invalid(
 /// Returns 0 if the certificates are invalid regardless of their signatures. Returns `None` if the evidence
 /// is of another kind or proves nothing.
 #[must_use]
-pub fn false_signature(evidence: &Evidence, committee: &Committee) -> Option<u16> {
+pub fn first_invalid_signature(evidence: &Evidence, committee: &Committee) -> Option<u16> {
     let Evidence::InvalidCertificate { certificates, .. } = evidence else { return None };
     let Some(signatures) = signatures_to_verify(certificates, committee).ok()? else { return Some(0) };
     let index = signatures.iter().position(|signed| !signed.verifies(committee))?;
@@ -819,6 +819,26 @@ const fn base64() -> &'static base64::engine::GeneralPurpose {
 
 fn decode_base64(field: &str, text: &str) -> Result<Vec<u8>, EvidenceError> {
     base64().decode(text).map_err(|error| EvidenceError::Malformed(format!("{field}: {error}")))
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl VerifiedEvidence {
+    pub fn verify_at(
+        evidence: Evidence,
+        index: Option<u16>,
+        committee: &Committee,
+    ) -> Result<Self, EvidenceError> {
+        Self::verify_with_signature_index(evidence, index, committee)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl EvidenceClaim {
+    pub fn of(evidence: &Evidence, committee: &Committee) -> Result<Self, EvidenceError> {
+        Self::from_evidence(evidence, committee)
+    }
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ use crate::{
     },
 };
 use quorate_documents::{
-    genesis::{MAX_OPERATORS, some_names},
+    genesis::{MAX_OPERATORS, format_truncated_names},
     head::Mode,
     root::{Operator, Operators},
     rules::Rules,
@@ -288,7 +288,7 @@ impl VerifiedOperatorRequest {
     ///
     /// # Errors
     /// Returns an [`OperatorRequestError`] for the first check that fails.
-    pub fn verify_under(
+    pub fn verify_with_rules(
         rules: Rules,
         bytes: &[u8],
         operators: &Operators,
@@ -422,7 +422,7 @@ impl fmt::Display for OperatorAction {
                 let (kept, new) = policies.counts();
                 write!(f, "change the policies: {kept} unchanged, {new} new or changed")?;
                 if let Some(TargetChange { targets, .. }) = targets {
-                    let names = some_names(targets.iter().map(|target| &target.id));
+                    let names = format_truncated_names(targets.iter().map(|target| &target.id));
                     write!(f, "; change, add or remove the targets {names}")?;
                 }
                 if sources.is_some() {
@@ -447,6 +447,20 @@ impl fmt::Display for TargetSelection {
                 f.write_str(&names.join(", "))
             }
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl VerifiedOperatorRequest {
+    pub fn verify_under(
+        rules: Rules,
+        bytes: &[u8],
+        operators: &Operators,
+        cluster: Digest,
+        epoch: Epoch,
+    ) -> Result<Self, OperatorRequestError> {
+        Self::verify_with_rules(rules, bytes, operators, cluster, epoch)
     }
 }
 
@@ -506,7 +520,7 @@ mod tests {
             OperatorAction::UnbindAgent { target: target(), keyid },
             OperatorAction::ChangePolicies {
                 in_force: Digest::of(b"those in force"),
-                policies: PolicyList::between(&[], &[finding_policy("one")]),
+                policies: PolicyList::from_difference(&[], &[finding_policy("one")]),
                 targets: None,
                 sources: None,
                 times: None,

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    event::{Dataset, Mention, RunPhase},
+    event::{Dataset, DatasetMention, RunPhase},
     flaws::{Flaw, Flaws},
     names,
     order::RunOrder,
@@ -19,7 +19,7 @@ use quorate_types::UnixMillis;
 
 /// The number of earlier accesses in a workflow that are searched for an upstream task's read or delete,
 /// which forms one change together with a later write.
-const MAX_EARLIER: usize = 16;
+const MAX_EARLIER_ACCESSES: usize = 16;
 
 /// The end time used for an access that has not ended.
 pub(crate) const NEVER: UnixMillis = UnixMillis::new(u64::MAX);
@@ -52,20 +52,20 @@ pub(crate) struct UpstreamAccess<'a> {
 }
 
 impl<'a> DatasetAccess<'a> {
-    fn of(
+    fn from_mentions(
         runs: &Runs,
         run: &'a LineageRun,
         script: Option<&SqlEffects>,
-        mentions: &[&'a Mention],
+        mentions: &[&'a DatasetMention],
     ) -> Option<Self> {
-        let (outputs, inputs): (Vec<&Mention>, Vec<&Mention>) =
+        let (outputs, inputs): (Vec<&DatasetMention>, Vec<&DatasetMention>) =
             mentions.iter().partition(|it| it.write.is_some());
         // Often only one of a run's events names partitions. Under rules 3, a different spelling may select
         // different rows.
-        let rows = |side: &[&Mention]| {
+        let rows = |side: &[&DatasetMention]| {
             let mut by_spelling: BTreeMap<Option<NameHash>, Vec<RowSet>> = BTreeMap::new();
             for it in side {
-                let named = by_spelling.entry(runs.is_of_rules_3().then_some(it.spelling)).or_default();
+                let named = by_spelling.entry(runs.uses_rules_3().then_some(it.spelling)).or_default();
                 named.extend((!it.rows.is_all()).then(|| it.rows.clone()));
             }
             let any = |all: Vec<RowSet>| all.into_iter().reduce(RowSet::or).unwrap_or_default();
@@ -106,7 +106,7 @@ impl<'a> DatasetAccess<'a> {
         self.effect.write.as_ref().map(|(how, _)| *how)
     }
 
-    pub(crate) fn earliest(&self) -> UnixMillis {
+    pub(crate) fn earliest_start(&self) -> UnixMillis {
         self.opening.as_ref().map_or(self.from, |opening| opening.from)
     }
 
@@ -127,17 +127,17 @@ impl<'a> DatasetAccess<'a> {
 }
 
 /// Returns the accesses to each data set, earliest first.
-pub(crate) fn accesses<'a>(
+pub(crate) fn accesses_by_dataset<'a>(
     runs: &'a Runs,
     order: &RunOrder<'_>,
     flaws: &mut Flaws,
 ) -> BTreeMap<&'a Dataset, Vec<DatasetAccess<'a>>> {
-    let links = if runs.is_of_rules_3() { runs.groups() } else { links(runs) };
-    let scripts = statements::scripts(runs);
+    let links = if runs.uses_rules_3() { runs.representative_names() } else { symlink_targets(runs) };
+    let scripts = statements::sql_effects_by_parent(runs);
     let mut all: BTreeMap<&Dataset, Vec<DatasetAccess<'_>>> = BTreeMap::new();
     let mut spellings: BTreeMap<&Dataset, BTreeSet<NameHash>> = BTreeMap::new();
     for run in runs.valid_runs() {
-        let mut own: BTreeMap<&Dataset, Vec<&Mention>> = BTreeMap::new();
+        let mut own: BTreeMap<&Dataset, Vec<&DatasetMention>> = BTreeMap::new();
         for mention in &run.facts.mentions {
             let dataset = links.get(&mention.dataset).copied().unwrap_or(&mention.dataset);
             own.entry(dataset).or_default().push(mention);
@@ -145,10 +145,12 @@ pub(crate) fn accesses<'a>(
         }
         let script = run.facts.script.as_ref().or_else(|| scripts.get(&run.name.key));
         for (dataset, mentions) in own {
-            all.entry(dataset).or_default().extend(DatasetAccess::of(runs, run, script, &mentions));
+            all.entry(dataset)
+                .or_default()
+                .extend(DatasetAccess::from_mentions(runs, run, script, &mentions));
         }
     }
-    record_name_flaws(&spellings, runs.is_of_rules_3(), flaws);
+    record_name_flaws(&spellings, runs.uses_rules_3(), flaws);
     for accesses in all.values_mut() {
         // A task and its Spark job name the same output. The job's information is more precise, so the task's
         // access is dropped.
@@ -156,18 +158,18 @@ pub(crate) fn accesses<'a>(
         let wrappers: BTreeSet<NameHash> = writers.flat_map(|access| order.ancestors(access.run)).collect();
         accesses.retain(|it| it.write_kind() != Some(Write::Unknown) || !wrappers.contains(&it.run.name.key));
         accesses.sort_by_key(|access| access.from);
-        if runs.is_of_rules_3() {
-            statements::remove_inner(accesses);
+        if runs.uses_rules_3() {
+            statements::remove_nested_spark_accesses(accesses);
         }
         link_upstream_accesses(accesses, order);
-        accesses.sort_by_key(DatasetAccess::earliest);
+        accesses.sort_by_key(DatasetAccess::earliest_start);
     }
     all
 }
 
 /// Maps each symlink to its data set, under rules 2. If two names link to each other, the one that sorts
 /// first is kept.
-fn links(runs: &Runs) -> BTreeMap<&Dataset, &Dataset> {
+fn symlink_targets(runs: &Runs) -> BTreeMap<&Dataset, &Dataset> {
     let mentions = runs.valid_runs().flat_map(|run| &run.facts.mentions);
     let pairs: BTreeSet<_> =
         mentions.flat_map(|it| it.symlinks.iter().map(|link| (link, &it.dataset))).collect();
@@ -180,12 +182,12 @@ fn links(runs: &Runs) -> BTreeMap<&Dataset, &Dataset> {
 
 fn record_name_flaws(
     spellings: &BTreeMap<&Dataset, BTreeSet<NameHash>>,
-    is_of_rules_3: bool,
+    uses_rules_3: bool,
     flaws: &mut Flaws,
 ) {
     let key = |dataset: &Dataset, name: &str| {
-        let index = if is_of_rules_3 { names::server(&dataset.namespace) } else { &dataset.namespace };
-        (index.to_owned(), name.to_lowercase())
+        let server = if uses_rules_3 { names::strip_port(&dataset.namespace) } else { &dataset.namespace };
+        (server.to_owned(), name.to_lowercase())
     };
     let folded: BTreeMap<_, _> = spellings.keys().map(|it| (key(it, &it.name), *it)).collect();
     for (dataset, spellings) in spellings {
@@ -195,7 +197,7 @@ fn record_name_flaws(
         // Try the full name, then the name without its database, then without its schema.
         let shorter =
             std::iter::successors(Some(dataset.name.as_str()), |name| Some(name.split_once('.')?.1)).take(3);
-        let directories = names::directories(dataset).filter(|_| is_of_rules_3);
+        let directories = names::directories(dataset).filter(|_| uses_rules_3);
         let mut similar = shorter.chain(directories).filter_map(|name| folded.get(&key(dataset, name)));
         if let Some(other) = similar.find(|other| *other != dataset) {
             flaws.note(Flaw::SimilarNames, format_args!("{} and {other}", dataset.name));
@@ -209,7 +211,8 @@ fn link_upstream_accesses(accesses: &mut [DatasetAccess<'_>], order: &RunOrder<'
         let later = &accesses[index];
         let Some(workflow) = later.run.facts.parent else { continue };
         let earlier = by_workflow.entry(workflow).or_default();
-        let mut nearest = earlier.iter().rev().take(MAX_EARLIER).map(|first| (*first, &accesses[*first]));
+        let mut nearest =
+            earlier.iter().rev().take(MAX_EARLIER_ACCESSES).map(|first| (*first, &accesses[*first]));
         let opening = nearest.find_map(|(first, it)| {
             Some((first, it.combine_with_later(later).filter(|_| order.is_before(it.run, later.run))?))
         });

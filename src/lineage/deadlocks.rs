@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    event::{Content, Dataset, LineageEvent, PoolSnapshot, SlotClaim},
+    event::{Dataset, EventContent, LineageEvent, PoolSnapshot, SlotClaim},
     hazard::{Confidence, Hazard, HazardKind, HazardRun},
     rows::NameHash,
     run::{GRACE, LineageRun, RunEnding, Runs},
@@ -23,21 +23,21 @@ use crate::{
 use quorate_types::{Millis, UnixMillis};
 
 /// The time within which a scheduler assigns a freed slot to a waiting task.
-const HANDOVER: Millis = Millis::from_secs(10);
+const SLOT_HANDOVER_TIME: Millis = Millis::from_secs(10);
 
 /// The maximum number of tasks in a hazard's example trace.
-const MAX_SHOWN: usize = 24;
+const MAX_TRACE_TASKS: usize = 24;
 
-fn awaits(run: &LineageRun) -> &[String] {
+fn awaited_jobs(run: &LineageRun) -> &[String] {
     run.facts.task.as_ref().map_or(&[], |task| &task.awaits)
 }
 
-pub(crate) fn sensors(runs: &Runs) -> Vec<&LineageRun> {
-    runs.valid_runs().filter(|run| !awaits(run).is_empty()).collect()
+pub(crate) fn sensor_runs(runs: &Runs) -> Vec<&LineageRun> {
+    runs.valid_runs().filter(|run| !awaited_jobs(run).is_empty()).collect()
 }
 
 /// Returns a job's name, followed by the names of its enclosing task groups and workflow.
-fn enclosing(job: &str) -> impl Iterator<Item = &str> {
+fn enclosing_names(job: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(job), |name| Some(name.rsplit_once('.')?.0))
 }
 
@@ -51,9 +51,9 @@ struct WaitNode<'a> {
 
 /// Returns one hazard for each pool that has a stuck task in a snapshot of the engine's pools.
 pub(crate) fn find_in_pools(asked: &LineageEvent, sensors: &[&LineageRun]) -> Vec<Hazard> {
-    let Content::Pools(pools) = &asked.content else { return Vec::new() };
-    let nodes = graph(asked, pools, sensors);
-    let stuck = reduce(&nodes);
+    let EventContent::Pools(pools) = &asked.content else { return Vec::new() };
+    let nodes = build_wait_graph(asked, pools, sensors);
+    let stuck = find_stuck_tasks(&nodes);
     let mut hazards = Vec::new();
     for pool in pools {
         let mut own: Vec<usize> =
@@ -72,7 +72,7 @@ pub(crate) fn find_in_pools(asked: &LineageEvent, sensors: &[&LineageRun]) -> Ve
     hazards
 }
 
-fn graph<'a>(
+fn build_wait_graph<'a>(
     asked: &LineageEvent,
     pools: &'a [PoolSnapshot],
     sensors: &[&'a LineageRun],
@@ -100,18 +100,19 @@ fn graph<'a>(
             fitting.map(|claim| WaitNode { waits_for: holders.clone().collect(), ..node(claim, None) }),
         );
     }
-    let awaited = running.values().flat_map(|sensor| awaits(sensor));
+    let awaited = running.values().flat_map(|sensor| awaited_jobs(sensor));
     let mut holding_up: BTreeMap<&str, BTreeSet<usize>> =
         awaited.map(|job| (job.as_str(), BTreeSet::new())).collect();
     for (index, WaitNode { claim, .. }) in nodes.iter().enumerate() {
-        for name in claim.downstream.iter().chain([&claim.job]).flat_map(|job| enclosing(job)) {
+        for name in claim.downstream.iter().chain([&claim.job]).flat_map(|job| enclosing_names(job)) {
             if let Some(indices) = holding_up.get_mut(name) {
                 indices.insert(index);
             }
         }
     }
     for (index, node) in nodes.iter_mut().enumerate() {
-        let awaited = node.sensor.into_iter().flat_map(awaits).flat_map(|job| &holding_up[job.as_str()]);
+        let awaited =
+            node.sensor.into_iter().flat_map(awaited_jobs).flat_map(|job| &holding_up[job.as_str()]);
         // A sensor that names its own workflow waits for an earlier run of it.
         node.waits_for.extend(awaited.filter(|other| **other != index));
     }
@@ -119,7 +120,7 @@ fn graph<'a>(
 }
 
 /// Returns the indexes of the stuck tasks, by graph reduction (CIRCLE-3).
-fn reduce(nodes: &[WaitNode<'_>]) -> BTreeSet<usize> {
+fn find_stuck_tasks(nodes: &[WaitNode<'_>]) -> BTreeSet<usize> {
     let mut stuck: BTreeSet<usize> = (0..nodes.len()).collect();
     // For a sensor, count the stuck tasks that it waits for. For any other task, count the slots that they
     // hold.
@@ -155,7 +156,7 @@ fn build_hazard(
     let pool = Dataset { namespace: asked.run.namespace.clone(), name };
     let mut hazard = Hazard::new(HazardKind::WaitingCircle, Confidence::Observed, pool, remedy);
     let (mut next, mut shown) = (vec![first], BTreeSet::new());
-    while let Some(index) = next.pop().filter(|_| shown.len() < MAX_SHOWN) {
+    while let Some(index) = next.pop().filter(|_| shown.len() < MAX_TRACE_TASKS) {
         if !shown.insert(index) {
             continue;
         }
@@ -165,7 +166,7 @@ fn build_hazard(
             let what = format!(
                 "holds {} of {slots} slots of pool {name}, and waits for {}",
                 claim.slots,
-                awaits(sensor).join(", ")
+                awaited_jobs(sensor).join(", ")
             );
             hazard.add(sensor.start().unwrap_or(asked.at()), &sensor.name, what);
         } else {
@@ -184,7 +185,7 @@ pub(crate) fn infer_from_timing(runs: &Runs, sensors: &[&LineageRun]) -> Vec<Haz
     let mut gave_up: BTreeMap<(&str, &str, UnixMillis), Vec<&LineageRun>> = BTreeMap::new();
     for sensor in sensors {
         if let Some((at, RunEnding::Failed)) = sensor.end() {
-            for job in awaits(sensor) {
+            for job in awaited_jobs(sensor) {
                 gave_up.entry((&sensor.name.namespace, job, at)).or_default().push(sensor);
             }
         }
@@ -196,13 +197,15 @@ pub(crate) fn infer_from_timing(runs: &Runs, sensors: &[&LineageRun]) -> Vec<Haz
         let (key, began) = (workflow.name.key, workflow.start().filter(|began| *began < start)?);
         let ready = ends.range((key, began)..=(key, start)).next_back().map_or(began, |(_, at)| *at);
         let namespace = task.name.namespace.as_str();
-        let lately = |job| gave_up.range((namespace, job, start.minus(HANDOVER))..=(namespace, job, start));
+        let lately =
+            |job| gave_up.range((namespace, job, start.minus(SLOT_HANDOVER_TIME))..=(namespace, job, start));
         let held_up = |sensor: &&LineageRun| {
             sensor.start().is_some_and(|since| since.max(ready).plus(GRACE) <= start)
                 && sensor.facts.pool == task.facts.pool
         };
-        let sensors = enclosing(&task.name.job).flat_map(lately).flat_map(|(_, sensors)| sensors).copied();
-        let sensors: Vec<&LineageRun> = sensors.filter(held_up).take(MAX_SHOWN).collect();
+        let sensors =
+            enclosing_names(&task.name.job).flat_map(lately).flat_map(|(_, sensors)| sensors).copied();
+        let sensors: Vec<&LineageRun> = sensors.filter(held_up).take(MAX_TRACE_TASKS).collect();
         sensors.first()?;
         let name = task.facts.pool.clone().unwrap_or_else(|| format!("the pool of {}", task.name.job));
         let remedy = "add a slot to the pool, and make its sensors deferrable or reschedule them";
@@ -212,7 +215,7 @@ pub(crate) fn infer_from_timing(runs: &Runs, sensors: &[&LineageRun]) -> Vec<Haz
             hazard.add(
                 sensor.start()?,
                 &sensor.name,
-                format!("starts, and waits for {}", awaits(sensor).join(", ")),
+                format!("starts, and waits for {}", awaited_jobs(sensor).join(", ")),
             );
             hazard.add(sensor.end()?.0, &sensor.name, "fails, which frees its slot");
         }

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use crate::{
     Version,
     event::{
-        AirflowTask, Content, Dataset, Exclusion, LineageEvent, MAX_LISTED, Mention, NANOS_PER_MILLI,
-        PoolSnapshot, RunFacts, RunName, RunPhase, SlotClaim, StepOperation, encoded_size,
+        AirflowTask, Dataset, DatasetMention, EventContent, Exclusion, LineageEvent, MAX_LISTED,
+        NANOS_PER_MILLI, PoolSnapshot, RunFacts, RunName, RunPhase, SlotClaim, StepOperation, encoded_size,
     },
     json::Json,
-    lost::lost_facts,
-    names::{self, Name},
+    lost::placeholder_content,
+    names::{self, CanonicalName},
     rows::NameHash,
     run::MAX_DELAY,
     sql::{SqlEffects, Write},
@@ -94,7 +94,11 @@ pub struct Rejection {
 /// Returns [`BadBody`] if the body as a whole cannot be decoded.
 pub fn decode(body: &[u8]) -> Result<Vec<Result<Option<LineageEvent>, BadEvent>>, BadBody> {
     let mut decoder = Decoder { version: Version::default(), sql_left: usize::MAX };
-    each_event(body, |fields| decoder.event(fields), |event| event.as_ref().map_or(0, encoded_size))
+    decode_each_event(
+        body,
+        |fields| decoder.decode_event(fields),
+        |event| event.as_ref().map_or(0, encoded_size),
+    )
 }
 
 /// Decodes a request body like [`decode`], under the given rules version. Rules 3 limit the amount of SQL per
@@ -109,23 +113,23 @@ pub fn decode_by(
     let sql_left = if version >= Version::Three { MAX_REQUEST_SQL_BYTES } else { usize::MAX };
     let mut decoder = Decoder { version, sql_left };
     let decode = |fields: EventFields<'_>| {
-        let rejection = |cause| Rejection { cause, placeholder: placeholder(fields, version).map(Box::new) };
-        let (was_exhausted, event) = (decoder.sql_left == 0, decoder.event(fields));
-        let has_sql =
-            |event: &LineageEvent| matches!(&event.content, Content::Run(_, facts) if facts.script.is_some());
+        let rejection =
+            |cause| Rejection { cause, placeholder: build_placeholder(fields, version).map(Box::new) };
+        let (was_exhausted, event) = (decoder.sql_left == 0, decoder.decode_event(fields));
+        let has_sql = |event: &LineageEvent| matches!(&event.content, EventContent::Run(_, facts) if facts.script.is_some());
         match event {
             // Unparsed SQL counts as a harmful write, which would cause false races.
             Ok(Some(event)) if was_exhausted && has_sql(&event) => Err(rejection(RejectionCause::TooMuchSql)),
             event => event.map_err(|error| rejection(error.into())),
         }
     };
-    each_event(body, decode, |event| match event {
+    decode_each_event(body, decode, |event| match event {
         Ok(event) => encoded_size(event),
         Err(rejection) => rejection.placeholder.as_ref().map_or(0, encoded_size),
     })
 }
 
-fn each_event<T>(
+fn decode_each_event<T>(
     body: &[u8],
     mut decode: impl FnMut(EventFields<'_>) -> T,
     bytes: impl Fn(&T) -> usize,
@@ -138,7 +142,7 @@ fn each_event<T>(
         bytes_left = bytes_left.checked_sub(bytes(&event)).ok_or(BadBody::TooMany)?;
         Ok(event)
     };
-    events.into_iter().map(|json| decode(EventFields::of(json))).map(within_limit).collect()
+    events.into_iter().map(|json| decode(EventFields::from_json(json))).map(within_limit).collect()
 }
 
 /// The top-level members of an event.
@@ -156,7 +160,7 @@ struct EventFields<'a> {
 }
 
 impl<'a> EventFields<'a> {
-    fn of(json: Json<'a>) -> Self {
+    fn from_json(json: Json<'a>) -> Self {
         const NAMES: [&str; 10] = [
             "event",
             "received",
@@ -177,27 +181,29 @@ impl<'a> EventFields<'a> {
 }
 
 /// Builds a placeholder for a rejected event, from the valid parts of its run and data sets.
-fn placeholder(fields: EventFields<'_>, version: Version) -> Option<LineageEvent> {
+fn build_placeholder(fields: EventFields<'_>, version: Version) -> Option<LineageEvent> {
     let kind = fields.kind.uppercase_text();
     if version < Version::Three || !fields.run.is_object() && kind.is_empty() {
         return None;
     }
     let [id, facets] = fields.run.fields(["runId", "facets"]);
-    let [namespace, job] = fields.job.fields(["namespace", "name"]).map(|json| name(json, "").ok());
+    let [namespace, job] = fields.job.fields(["namespace", "name"]).map(|json| decode_name(json, "").ok());
     let mut named = BTreeMap::new();
     for (side, write) in [(fields.inputs, None), (fields.outputs, Some(Write::Unknown))] {
         let Some(items) = side.items(MAX_EVENTS) else { return Some(LineageEvent::gap()) };
-        let valid =
-            items.into_iter().filter_map(|json| mentions(json, write, RunPhase::Running, version).ok());
+        let valid = items
+            .into_iter()
+            .filter_map(|json| decode_mentions(json, write, RunPhase::Running, version).ok());
         named.extend(valid.flatten().map(|mention| (mention.dataset.clone(), mention)));
     }
     if named.len() > 2 * MAX_LISTED {
         return Some(LineageEvent::gap());
     }
     let mut mentions = Vec::from_iter(named.into_values());
-    let subject = |json| Some(Mention::of_subject(namespace.as_ref()?, &name(json, "").ok()?));
+    let subject =
+        |json| Some(DatasetMention::for_resource_or_pool(namespace.as_ref()?, &decode_name(json, "").ok()?));
     let pools = facets.field("quorate_pools").field("pools").items(MAX_LISTED).unwrap_or_default();
-    let Some(id) = name(id, "").ok().filter(|_| pools.is_empty()) else {
+    let Some(id) = decode_name(id, "").ok().filter(|_| pools.is_empty()) else {
         mentions.extend(
             pools.into_iter().map(|pool| pool.field("name")).chain([fields.resource]).filter_map(subject),
         );
@@ -209,9 +215,9 @@ fn placeholder(fields: EventFields<'_>, version: Version) -> Option<LineageEvent
         if ["COMPLETE", "FAIL", "ABORT"].contains(&kind.as_str()) { RunPhase::Fail } else { RunPhase::Other };
     let script = fields.job.field("facets").field("sql").is_object().then(SqlEffects::empty);
     let facts = RunFacts { mentions, script, ..decode_graph_facts(facets).unwrap_or_default() };
-    let content = match name(fields.resource, "") {
-        Ok(resource) => Content::Step(StepOperation::Read, resource),
-        Err(_) => lost_facts(phase, facts),
+    let content = match decode_name(fields.resource, "") {
+        Ok(resource) => EventContent::Step(StepOperation::Read, resource),
+        Err(_) => placeholder_content(phase, facts),
     };
     Some(LineageEvent::placeholder(RunName { key: NameHash::exact(&id), id, namespace, job }, content))
 }
@@ -224,24 +230,24 @@ struct Decoder {
 }
 
 impl Decoder {
-    fn event(&mut self, fields: EventFields<'_>) -> Result<Option<LineageEvent>, BadEvent> {
+    fn decode_event(&mut self, fields: EventFields<'_>) -> Result<Option<LineageEvent>, BadEvent> {
         let EventFields { received, time, kind, run, job, inputs, outputs, resource, sequence } = fields;
-        let nanos = time.text().and_then(|time| nanos(&time)).ok_or(BadEvent::Time)?;
+        let nanos = time.text().and_then(|time| parse_timestamp_nanos(&time)).ok_or(BadEvent::Time)?;
         let kind = kind.uppercase_text();
         if !run.is_object() && kind.is_empty() {
             return Ok(None);
         }
         let [id, run_facets] = run.fields(["runId", "facets"]);
         let [namespace, job, job_facets] = job.fields(["namespace", "name", "facets"]);
-        let id = name(id, "a run.runId")?;
-        let (namespace, job) = (name(namespace, "a job.namespace")?, name(job, "a job.name")?);
+        let id = decode_name(id, "a run.runId")?;
+        let (namespace, job) = (decode_name(namespace, "a job.namespace")?, decode_name(job, "a job.name")?);
         let [sql, job_type] = job_facets.fields(["sql", "jobType"]);
-        let step = |operation| Ok(Content::Step(operation, name(resource, "a resource")?));
+        let step = |operation| Ok(EventContent::Step(operation, decode_name(resource, "a resource")?));
         let mut phase = |phase| {
             let mut facts = decode_graph_facts(run_facets)?;
             (facts.mentions, facts.script) =
-                self.accesses(phase, [run_facets, sql, job_type, inputs, outputs])?;
-            Ok(Content::Run(phase, Box::new(facts)))
+                self.decode_accesses(phase, [run_facets, sql, job_type, inputs, outputs])?;
+            Ok(EventContent::Run(phase, Box::new(facts)))
         };
         let content = match kind.as_str() {
             "START" => phase(RunPhase::Start),
@@ -249,7 +255,7 @@ impl Decoder {
             "COMPLETE" => phase(RunPhase::Complete),
             "FAIL" | "ABORT" => phase(RunPhase::Fail),
             "OTHER" | "" => match run_facets.field("quorate_pools") {
-                facet if facet.is_object() => pools(facet.field("pools")).map(Content::Pools),
+                facet if facet.is_object() => decode_pools(facet.field("pools")).map(EventContent::Pools),
                 _ => phase(RunPhase::Other),
             },
             "ACQUIRE" => step(StepOperation::Acquire),
@@ -274,11 +280,11 @@ impl Decoder {
         }))
     }
 
-    fn accesses(
+    fn decode_accesses(
         &mut self,
         phase: RunPhase,
         [run_facets, sql, job_type, inputs, outputs]: [Json<'_>; 5],
-    ) -> Result<(Vec<Mention>, Option<SqlEffects>), BadEvent> {
+    ) -> Result<(Vec<DatasetMention>, Option<SqlEffects>), BadEvent> {
         let version = self.version;
         let write = if job_type.field("processingType").uppercase_text() == "STREAMING" {
             Write::Append
@@ -288,11 +294,12 @@ impl Decoder {
         // dbt names an audit table as the output of every test. Only the test's SQL can show that it is
         // written.
         let is_test = version >= Version::Three && job_type.field("jobType").uppercase_text() == "TEST";
-        let outputs = list(outputs, "outputs")?.into_iter().map(|json| (json, (!is_test).then_some(write)));
-        let all = outputs.chain(list(inputs, "inputs")?.into_iter().map(|json| (json, None)));
+        let outputs =
+            decode_list(outputs, "outputs")?.into_iter().map(|json| (json, (!is_test).then_some(write)));
+        let all = outputs.chain(decode_list(inputs, "inputs")?.into_iter().map(|json| (json, None)));
         let mentions = all
             .filter(|(json, _)| json.is_object())
-            .map(|(json, write)| mentions(json, write, phase, version));
+            .map(|(json, write)| decode_mentions(json, write, phase, version));
         let mentions = mentions.collect::<Result<Vec<_>, _>>()?.concat();
         let [query, dialect] = sql.fields(["query", "dialect"]);
         let script = query.text().map(|mut query| {
@@ -316,19 +323,19 @@ impl Decoder {
 }
 
 /// Parses a timestamp into nanoseconds since the Unix epoch. A time without an offset is treated as UTC.
-fn nanos(time: &str) -> Option<u64> {
+fn parse_timestamp_nanos(time: &str) -> Option<u64> {
     let instant = time.parse::<Timestamp>().or_else(|_| Offset::UTC.to_timestamp(time.parse::<DateTime>()?));
     instant.ok()?.as_nanosecond().try_into().ok()
 }
 
 /// Reads a name and replaces its control characters, because names are printed to terminals and stored in
 /// Postgres.
-fn name(json: Json<'_>, what: &'static str) -> Result<String, BadEvent> {
+fn decode_name(json: Json<'_>, what: &'static str) -> Result<String, BadEvent> {
     let text = json.text().filter(|text| text.len() <= MAX_NAME_BYTES).ok_or(BadEvent::Name(what))?;
     Ok(text.replace(char::is_control, "?"))
 }
 
-fn list<'a>(json: Json<'a>, what: &'static str) -> Result<Vec<Json<'a>>, BadEvent> {
+fn decode_list<'a>(json: Json<'a>, what: &'static str) -> Result<Vec<Json<'a>>, BadEvent> {
     json.items(MAX_LISTED).ok_or(BadEvent::List(what))
 }
 
@@ -340,7 +347,7 @@ fn decode_graph_facts(facets: Json<'_>) -> Result<RunFacts, BadEvent> {
         let waits = |it: &Json<'_>| {
             ["", "FINISH_TO_START"].contains(&it.field("sequence_trigger_rule").uppercase_text().as_str())
         };
-        Ok(list(json, "job dependencies")?.into_iter().filter(waits).filter_map(run_of).collect())
+        Ok(decode_list(json, "job dependencies")?.into_iter().filter(waits).filter_map(run_of).collect())
     };
     let [upstream, downstream, rule] = dependencies.fields(["upstream", "downstream", "trigger_rule"]);
     let mut facts = RunFacts {
@@ -362,8 +369,8 @@ fn decode_graph_facts(facets: Json<'_>) -> Result<RunFacts, BadEvent> {
         "external_task_group_id",
     ]);
     let [attempt, map_index, own_pool] = instance.fields(["try_number", "map_index", "pool"]);
-    facts.pool = name(own_pool, "a pool").or_else(|_| name(pool, "a pool")).ok();
-    let awaits = name(dag, "a workflow").map(|dag| {
+    facts.pool = decode_name(own_pool, "a pool").or_else(|_| decode_name(pool, "a pool")).ok();
+    let awaits = decode_name(dag, "a workflow").map(|dag| {
         let tasks = [several, one, group].into_iter().map(task_ids).find(|tasks| !tasks.is_empty());
         tasks.map_or_else(
             || vec![dag.clone()],
@@ -399,29 +406,29 @@ fn task_ids(json: Json<'_>) -> Vec<String> {
 
 /// Decodes one input or output of an event. A partition of a directory that also has symlinks yields two
 /// entries: one for the linked table and one for the directory.
-fn mentions(
+fn decode_mentions(
     json: Json<'_>,
     write: Option<Write>,
     phase: RunPhase,
     rules: Version,
-) -> Result<Vec<Mention>, BadEvent> {
+) -> Result<Vec<DatasetMention>, BadEvent> {
     let (own, condition) =
         if write.is_some() { ("outputFacets", "outputCondition") } else { ("inputFacets", "inputCondition") };
     let [namespace, table, facets, own] = json.fields(["namespace", "name", "facets", own]);
     let [version, symlinks, lifecycle] = facets.fields(["version", "symlinks", "lifecycleStateChange"]);
-    let symlinks = list(symlinks.field("identifiers"), "symlinks")?.into_iter();
-    let symlinks: Vec<_> = symlinks.filter_map(|link| symlink(link, rules)).flatten().collect();
-    let (own_name, spelling) = canonical([namespace, table], rules)?;
-    let (is_partition, Name { dataset, rows, .. }) = (own_name.is_partition(), own_name);
+    let symlinks = decode_list(symlinks.field("identifiers"), "symlinks")?.into_iter();
+    let symlinks: Vec<_> = symlinks.filter_map(|link| decode_symlink(link, rules)).flatten().collect();
+    let (own_name, spelling) = decode_canonical_name([namespace, table], rules)?;
+    let (is_partition, CanonicalName { dataset, rows, .. }) = (own_name.is_partition(), own_name);
     let subset = own.field("subset").field(condition);
     let rows = match rules {
-        Version::Two => subset::partitions(subset),
-        Version::Three => rows.and(subset::rows(subset, &dataset)),
+        Version::Two => subset::partition_rows(subset),
+        Version::Three => rows.and(subset::condition_rows(subset, &dataset)),
     };
     // A stream would add a version with every event.
     let version =
-        name(version.field("datasetVersion"), "a version").ok().filter(|_| phase != RunPhase::Running);
-    let mention = Mention {
+        decode_name(version.field("datasetVersion"), "a version").ok().filter(|_| phase != RunPhase::Running);
+    let mention = DatasetMention {
         dataset,
         spelling,
         symlinks,
@@ -439,51 +446,60 @@ fn mentions(
     // The table may be the whole directory or only this part, so their names are not joined. The run accesses
     // both.
     let Some((table, others)) = mention.symlinks.split_first() else { return Ok(vec![mention]) };
-    let table = Mention { dataset: table.clone(), symlinks: others.to_vec(), ..mention.clone() };
+    let table = DatasetMention { dataset: table.clone(), symlinks: others.to_vec(), ..mention.clone() };
     let symlinks = mention.symlinks.iter().map(|link| Dataset::sql_name(&link.name)).collect();
-    Ok(vec![table, Mention { symlinks, ..mention }])
+    Ok(vec![table, DatasetMention { symlinks, ..mention }])
 }
 
-fn symlink(json: Json<'_>, version: Version) -> Option<Vec<Dataset>> {
+fn decode_symlink(json: Json<'_>, version: Version) -> Option<Vec<Dataset>> {
     let [namespace, name] = json.fields(["namespace", "name"]);
-    let dataset = canonical([namespace, name], version).ok()?.0.linked();
+    let dataset = decode_canonical_name([namespace, name], version).ok()?.0.into_symlink_target();
     // Without a metastore, Spark names a table within the directory of its warehouse, and SQL uses the bare
     // name.
     let has_bare_name = version >= Version::Three && names::is_path(&dataset);
-    let bare = self::name(name, "").ok().filter(|name| has_bare_name && !name.contains('/'));
+    let bare = decode_name(name, "").ok().filter(|name| has_bare_name && !name.contains('/'));
     Some([dataset].into_iter().chain(bare.as_deref().map(Dataset::sql_name)).collect())
 }
 
 /// Returns the canonical name of a data set and the hash of its original spelling.
-fn canonical([namespace, table]: [Json<'_>; 2], version: Version) -> Result<(Name, NameHash), BadEvent> {
-    let (namespace, table) = (name(namespace, "a data set's namespace")?, name(table, "a data set's name")?);
-    Ok((names::canonical(&namespace, &table, version), NameHash::exact(&format!("{namespace} {table}"))))
+fn decode_canonical_name(
+    [namespace, table]: [Json<'_>; 2],
+    version: Version,
+) -> Result<(CanonicalName, NameHash), BadEvent> {
+    let (namespace, table) =
+        (decode_name(namespace, "a data set's namespace")?, decode_name(table, "a data set's name")?);
+    Ok((
+        names::canonicalize_name(&namespace, &table, version),
+        NameHash::exact(&format!("{namespace} {table}")),
+    ))
 }
 
-fn pools(json: Json<'_>) -> Result<Vec<PoolSnapshot>, BadEvent> {
-    const CLAIMS: &str = "jobs in pools";
+fn decode_pools(json: Json<'_>) -> Result<Vec<PoolSnapshot>, BadEvent> {
+    const POOL_JOBS_LABEL: &str = "jobs in pools";
     let count = |json: Json<'_>| json.integer_part().and_then(|slots| u32::try_from(slots).ok());
     let claim = |json: Json<'_>| {
         let [job, slots, downstream] = json.fields(["job", "slots", "downstream"]);
-        let downstream = list(downstream, "downstream jobs")?.into_iter().filter_map(Json::text).collect();
+        let downstream =
+            decode_list(downstream, "downstream jobs")?.into_iter().filter_map(Json::text).collect();
         Ok(SlotClaim {
-            job: name(job, "the name of each job in a pool")?,
+            job: decode_name(job, "the name of each job in a pool")?,
             slots: count(slots).unwrap_or(1),
             downstream,
         })
     };
-    let claims = |json| list(json, CLAIMS)?.into_iter().map(claim).collect::<Result<Vec<_>, _>>();
+    let claims =
+        |json| decode_list(json, POOL_JOBS_LABEL)?.into_iter().map(claim).collect::<Result<Vec<_>, _>>();
     let (mut pools, mut claimed) = (Vec::new(), 0);
-    for pool in list(json, "pools")? {
+    for pool in decode_list(json, "pools")? {
         let [pool, slots, running, waiting] = pool.fields(["name", "slots", "running", "waiting"]);
         let (running, waiting) = (claims(running)?, claims(waiting)?);
         claimed += running.len() + waiting.len();
         if claimed > MAX_LISTED {
-            return Err(BadEvent::List(CLAIMS));
+            return Err(BadEvent::List(POOL_JOBS_LABEL));
         }
         // Airflow writes -1 for a pool without a limit.
         pools.push(PoolSnapshot {
-            name: name(pool, "a pool's name")?,
+            name: decode_name(pool, "a pool's name")?,
             slots: count(slots).unwrap_or(u32::MAX),
             running,
             waiting,

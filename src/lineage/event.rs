@@ -25,7 +25,7 @@ pub struct LineageEvent {
     /// The tie-breaker for steps with the same timestamp.
     pub(crate) sequence: u64,
     pub(crate) run: RunName,
-    pub(crate) content: Content,
+    pub(crate) content: EventContent,
     pub(crate) exclusion: Exclusion,
     /// Whether dbt sent this event. Only the inbox reads this flag, when the event arrives.
     #[borsh(skip)]
@@ -77,7 +77,7 @@ impl fmt::Display for RunName {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(crate) enum Content {
+pub(crate) enum EventContent {
     Run(RunPhase, Box<RunFacts>),
     /// An operation that a program performed on a named resource.
     Step(StepOperation, String),
@@ -114,7 +114,7 @@ pub(crate) struct RunFacts {
     pub(crate) before: Vec<NameHash>,
     pub(crate) task: Option<AirflowTask>,
     pub(crate) pool: Option<String>,
-    pub(crate) mentions: Vec<Mention>,
+    pub(crate) mentions: Vec<DatasetMention>,
     pub(crate) script: Option<SqlEffects>,
 }
 
@@ -181,7 +181,7 @@ impl fmt::Display for Dataset {
 
 /// One of an event's inputs or outputs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Mention {
+pub(crate) struct DatasetMention {
     pub(crate) dataset: Dataset,
     /// The hash of the name as the event spelled it.
     pub(crate) spelling: NameHash,

@@ -115,31 +115,29 @@ impl Hazard {
 
     /// Adds a note about a run, prefixed with the letter that labels the run in the timeline.
     pub(crate) fn note(&mut self, party: impl Into<HazardRun>, what: &str) {
-        let letter = letter(self.run_index(party));
+        let letter = run_letter(self.run_index(party));
         self.notes.push(format!("{letter} {what}"));
     }
 }
 
-fn letter(index: usize) -> String {
+fn run_letter(index: usize) -> String {
     ('A'..='Z').nth(index).map_or_else(|| (index + 1).to_string(), String::from)
 }
 
 impl fmt::Display for Hazard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let kind = match self.kind {
-            HazardKind::WaitingCircle => "deadlock".to_owned(),
-            kind => <&str>::from(kind).replace('_', " "),
-        };
+        let is_deadlock = self.kind == HazardKind::WaitingCircle;
+        let kind = if is_deadlock { "deadlock" } else { self.kind.into() }.replace('_', " ");
         let confidence = <&str>::from(self.confidence);
         writeln!(f, "{kind}, {confidence}: {}", self.dataset)?;
         for (index, HazardRun { job, run_id }) in self.runs.iter().enumerate() {
             match run_id {
-                Some(id) => writeln!(f, "  {}  {job}, run {id}", letter(index))?,
-                None => writeln!(f, "  {}  {job}, not started", letter(index))?,
+                Some(id) => writeln!(f, "  {}  {job}, run {id}", run_letter(index))?,
+                None => writeln!(f, "  {}  {job}, not started", run_letter(index))?,
             }
         }
         for TimelineEntry { at_ms, run, what } in &self.timeline {
-            writeln!(f, "  {}  {} {what}", Utc(*at_ms), letter(*run))?;
+            writeln!(f, "  {}  {} {what}", Utc(*at_ms), run_letter(*run))?;
         }
         for note in &self.notes {
             writeln!(f, "  note: {note}")?;

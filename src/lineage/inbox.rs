@@ -4,7 +4,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    event::{Content, Exclusion, LineageEvent, NANOS_PER_MILLI, RunPhase, encoded_size},
+    event::{EventContent, Exclusion, LineageEvent, NANOS_PER_MILLI, RunPhase, encoded_size},
     live::{LAG, MAX_SILENCE, Tracker},
     rows::NameHash,
     run::{GRACE, MAX_DELAY},
@@ -39,7 +39,7 @@ pub enum EventTimeError {
 pub struct SeenEvents(BTreeSet<(UnixMillis, NameHash)>);
 
 /// The start of each run, or zero for a run that has only reported its end.
-type Starts = BTreeMap<NameHash, UnixMillis>;
+type RunStartTimes = BTreeMap<NameHash, UnixMillis>;
 
 /// A buffer of events that are not yet due for processing.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
@@ -48,7 +48,7 @@ pub struct EventInbox {
     bytes: usize,
     /// The runs that may have late events, or `None` under rules 2.
     #[borsh(skip)]
-    current: Option<Starts>,
+    current: Option<RunStartTimes>,
     /// For each run, the arrival times of the first and the last late event from that run or its child runs.
     #[borsh(skip)]
     bursts: BTreeMap<NameHash, (UnixMillis, UnixMillis)>,
@@ -58,9 +58,9 @@ pub struct EventInbox {
 
 impl EventInbox {
     /// Copies from the tracker its rules version and the runs that may still send late events (LIVE-6).
-    pub fn follow(&mut self, tracker: &Tracker) {
-        self.current = tracker.is_of_rules_3().then(|| {
-            let mut current = starts(self.events.iter());
+    pub fn sync_with_tracker(&mut self, tracker: &Tracker) {
+        self.current = tracker.uses_rules_3().then(|| {
+            let mut current = run_start_times(self.events.iter());
             current.extend(
                 tracker.current_runs().map(|run| (run.name.key, run.start().unwrap_or(UnixMillis::ZERO))),
             );
@@ -82,7 +82,7 @@ impl EventInbox {
 
     /// Returns whether the inbox has capacity for these events.
     #[must_use]
-    pub fn has_room(&self, events: &[LineageEvent]) -> bool {
+    pub fn has_capacity_for(&self, events: &[LineageEvent]) -> bool {
         self.events.len() + events.len() <= MAX_WAITING
             && self.bytes + encoded_size(&events) <= MAX_WAITING_BYTES
     }
@@ -96,8 +96,8 @@ impl EventInbox {
         }
         let is_explained = |current| {
             event.is_placeholder()
-                || event.is_from_dbt && matches!(event.content, Content::Run(..))
-                || is_only_late(current, event)
+                || event.is_from_dbt && matches!(event.content, EventContent::Run(..))
+                || is_late_delivery(current, event)
                 || self.seen.0.contains(&(event.at(), NameHash::of(event)))
         };
         (age > MAX_DELAY && !self.current.as_ref().is_some_and(is_explained))
@@ -113,19 +113,19 @@ impl EventInbox {
         match (untimely, &mut self.current) {
             // LIVE-5
             (Some(untimely), None) => {
-                let Content::Run(..) = event.content else { return Err(untimely) };
+                let EventContent::Run(..) = event.content else { return Err(untimely) };
                 let nanos = now.as_millis().saturating_mul(NANOS_PER_MILLI);
-                let content = Content::Run(RunPhase::Other, Box::default());
+                let content = EventContent::Run(RunPhase::Other, Box::default());
                 event = LineageEvent { nanos, content, exclusion: Exclusion::ClockOff, ..event };
             }
-            (Some(_), Some(_)) => event = event.without_time().with_time(now),
+            (Some(_), Some(_)) => event = event.into_skewed_placeholder().with_time(now),
             (None, Some(_)) if event.is_placeholder() => event = event.with_time(now),
             (None, Some(current)) => {
                 if !self.seen.0.insert((event.at(), NameHash::of(&event))) {
                     return Ok(());
                 }
                 let age = now.since(event.at());
-                let is_unexplained = age > MAX_DELAY && !is_only_late(current, &event);
+                let is_unexplained = age > MAX_DELAY && !is_late_delivery(current, &event);
                 if is_unexplained {
                     // dbt may send even its own START at its end, so the event that explains this one is
                     // still to come.
@@ -151,7 +151,7 @@ impl EventInbox {
     /// Removes and returns the events from before `time`, oldest first (LIVE-1).
     pub fn take_before(&mut self, time: UnixMillis) -> Vec<LineageEvent> {
         self.bursts.retain(|_, (first, last)| *last >= time && time.since(*first) < MAX_HOLD);
-        self.accept_explained();
+        self.accept_delayed_events();
         let ends = self.events.iter().filter(|event| is_end(event) && event.exclusion != Exclusion::Late);
         let ended: BTreeSet<NameHash> = ends.map(|event| event.run.key).collect();
         // LIVE-8
@@ -172,10 +172,10 @@ impl EventInbox {
 
     /// Accepts buffered events that were excluded as too old, if a newer event shows that their run or its
     /// parent was in progress at the time.
-    fn accept_explained(&mut self) {
+    fn accept_delayed_events(&mut self) {
         let Some(current) = &self.current else { return };
         let is_explained =
-            |event: &LineageEvent| event.exclusion == Exclusion::Late && is_only_late(current, event);
+            |event: &LineageEvent| event.exclusion == Exclusion::Late && is_late_delivery(current, event);
         for event in Vec::from_iter(self.events.extract_if(.., is_explained)) {
             let bytes = encoded_size(&event);
             if !self.events.insert(LineageEvent { exclusion: Exclusion::None, ..event }) {
@@ -194,20 +194,20 @@ impl EventInbox {
 /// Returns the parent of an event's run. Returns `None` for an Airflow task, because tasks send their events
 /// immediately and not in a late batch.
 fn parent_of_job(event: &LineageEvent) -> Option<NameHash> {
-    let Content::Run(_, facts) = &event.content else { return None };
+    let EventContent::Run(_, facts) = &event.content else { return None };
     facts.parent.filter(|_| facts.task.is_none())
 }
 
 /// Returns the start time of each run, ignoring events that are excluded from detection. The events must be
 /// sorted.
-fn starts<'a>(events: impl DoubleEndedIterator<Item = &'a LineageEvent>) -> Starts {
+fn run_start_times<'a>(events: impl DoubleEndedIterator<Item = &'a LineageEvent>) -> RunStartTimes {
     let timely = events.filter(|event| event.exclusion == Exclusion::None);
     // For duplicate keys, the last entry wins.
     timely.rev().map(|event| (event.run.key, earliest_start(event))).collect()
 }
 
 const fn is_end(event: &LineageEvent) -> bool {
-    matches!(event.content, Content::Run(RunPhase::Complete | RunPhase::Fail, _))
+    matches!(event.content, EventContent::Run(RunPhase::Complete | RunPhase::Fail, _))
 }
 
 /// Returns the earliest time at which a run can have started, given its first event. Returns zero for an end
@@ -217,8 +217,8 @@ const fn earliest_start(event: &LineageEvent) -> UnixMillis {
 }
 
 /// Returns whether an old event is explained by late delivery rather than a wrong clock (LIVE-6).
-fn is_only_late(current: &Starts, event: &LineageEvent) -> bool {
-    let Content::Run(_, facts) = &event.content else { return false };
+fn is_late_delivery(current: &RunStartTimes, event: &LineageEvent) -> bool {
+    let EventContent::Run(_, facts) = &event.content else { return false };
     let mut starts = facts.parent.iter().chain([&event.run.key]).filter_map(|run| current.get(run));
     starts.any(|start| *start <= event.at().plus(GRACE))
 }
@@ -226,10 +226,23 @@ fn is_only_late(current: &Starts, event: &LineageEvent) -> bool {
 /// Accepts the old events of a recording that were merely delivered late (LIVE-6). The recording must include
 /// arrival times, and the events must be sorted.
 pub(crate) fn accept_late_events(events: &mut [LineageEvent]) {
-    let timely = starts(events.iter());
+    let timely = run_start_times(events.iter());
     for event in events {
-        if event.exclusion == Exclusion::Late && is_only_late(&timely, event) {
+        if event.exclusion == Exclusion::Late && is_late_delivery(&timely, event) {
             event.exclusion = Exclusion::None;
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl EventInbox {
+    pub fn follow(&mut self, tracker: &Tracker) {
+        self.sync_with_tracker(tracker);
+    }
+
+    #[must_use]
+    pub fn has_room(&self, events: &[LineageEvent]) -> bool {
+        self.has_capacity_for(events)
     }
 }

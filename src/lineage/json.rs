@@ -34,7 +34,7 @@ impl<'a> Json<'a> {
     /// Returns the named members of an object, in one pass.
     pub(crate) fn fields<const N: usize>(self, names: [&str; N]) -> [Self; N] {
         let mut found = [Self::default(); N];
-        self.each(&mut |name, value| {
+        self.for_each_member(&mut |name, value| {
             if let Some(index) = names.iter().position(|wanted| *wanted == name) {
                 found[index] = value;
             }
@@ -50,7 +50,7 @@ impl<'a> Json<'a> {
     pub(crate) fn items(self, most: usize) -> Option<Vec<Self>> {
         let mut items = Vec::new();
         if self.is_list() {
-            self.each(&mut |_, item| {
+            self.for_each_member(&mut |_, item| {
                 if items.len() <= most {
                     items.push(item);
                 }
@@ -61,7 +61,7 @@ impl<'a> Json<'a> {
 
     /// Calls `visit` with the name and value of each member of an object. For a list, calls it with an empty
     /// name and each item.
-    pub(crate) fn each(self, visit: &mut dyn FnMut(&str, Self)) {
+    pub(crate) fn for_each_member(self, visit: &mut dyn FnMut(&str, Self)) {
         if self.is_object() || self.is_list() {
             // Only a member name that is not valid Unicode fails here. The members after it read as absent.
             let _ = Deserializer::from_str(self.0).deserialize_any(MemberVisitor(visit));

@@ -52,7 +52,7 @@ pub use hazard::{Confidence, Hazard, HazardKind, HazardRun, TimelineEntry};
 pub use inbox::{EventInbox, EventTimeError, SeenEvents};
 pub use live::{Gauge, LAG, LineageMeasurement, Tracker, TrackerHistory, UNKNOWN_METRIC};
 pub use lost::LossSummary;
-pub use names::respell;
+pub use names::copy_gauges_to_spellings;
 pub use offline::{RecordingAnalysis, examine};
 
 /// The version of the cluster's rules, which determines the names and values of series. All replicas must use

@@ -8,7 +8,7 @@ use std::{
 };
 
 use crate::{
-    event::{Dataset, Mention},
+    event::{Dataset, DatasetMention},
     live::MAX_KEPT,
 };
 use quorate_types::UnixMillis;
@@ -17,14 +17,14 @@ use quorate_types::UnixMillis;
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct DatasetLinks(BTreeMap<(Dataset, Dataset), UnixMillis>);
 
-fn pairs(mentions: &[Mention]) -> impl Iterator<Item = (&Dataset, &Dataset)> {
+fn symlink_pairs(mentions: &[DatasetMention]) -> impl Iterator<Item = (&Dataset, &Dataset)> {
     let all = mentions.iter().flat_map(|it| it.symlinks.iter().map(move |link| (&it.dataset, link)));
     all.filter(|(_, link)| !link.is_sql_name())
 }
 
 impl DatasetLinks {
-    pub(crate) fn add(&mut self, mentions: &[Mention], at: UnixMillis) {
-        for (dataset, link) in pairs(mentions) {
+    pub(crate) fn add(&mut self, mentions: &[DatasetMention], at: UnixMillis) {
+        for (dataset, link) in symlink_pairs(mentions) {
             let pair = (dataset.clone(), link.clone());
             if let Some(last) = self.0.get_mut(&pair) {
                 *last = at.max(*last);
@@ -35,7 +35,7 @@ impl DatasetLinks {
     }
 
     /// Keeps links from newest to oldest until `keeps` returns false, and drops the rest.
-    pub(crate) fn keep(&mut self, mut keeps: impl FnMut(&(Dataset, Dataset), UnixMillis) -> bool) {
+    pub(crate) fn retain_newest(&mut self, mut keeps: impl FnMut(&(Dataset, Dataset), UnixMillis) -> bool) {
         let mut all = Vec::from_iter(std::mem::take(&mut self.0));
         all.sort_by_key(|(_, at)| Reverse(*at));
         self.0 = all.into_iter().take_while(|(pair, at)| keeps(pair, *at)).collect();
@@ -43,12 +43,12 @@ impl DatasetLinks {
 
     /// Maps each linked name to the representative name of its data set. The links in `mentions` are
     /// included.
-    pub(crate) fn groups<'a>(
+    pub(crate) fn representative_names<'a>(
         &'a self,
-        mentions: impl Iterator<Item = &'a [Mention]>,
+        mentions: impl Iterator<Item = &'a [DatasetMention]>,
     ) -> BTreeMap<&'a Dataset, &'a Dataset> {
         let all: BTreeSet<_> =
-            self.0.keys().map(|(one, other)| (one, other)).chain(mentions.flat_map(pairs)).collect();
+            self.0.keys().map(|(one, other)| (one, other)).chain(mentions.flat_map(symlink_pairs)).collect();
         let mut neighbours: BTreeMap<&Dataset, BTreeSet<&Dataset>> = BTreeMap::new();
         for &(one, other) in &all {
             neighbours.entry(one).or_default().insert(other);

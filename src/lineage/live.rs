@@ -32,7 +32,7 @@ use strum::VariantArray as _;
 
 use crate::{
     Version, deadlocks,
-    event::{Content, Dataset, Exclusion, LineageEvent, RunPhase, StepOperation, encoded_size},
+    event::{Dataset, EventContent, Exclusion, LineageEvent, RunPhase, StepOperation, encoded_size},
     flaws::{Flaw, Flaws},
     hazard::{Confidence, Hazard, HazardKind},
     links::DatasetLinks,
@@ -116,7 +116,7 @@ enum SeriesSubject {
 
 impl SeriesSubject {
     /// Returns the attribute that names an object of this kind, and its metric names.
-    const fn series(self) -> (&'static str, &'static [&'static str]) {
+    const fn attribute_and_metric_names(self) -> (&'static str, &'static [&'static str]) {
         match self {
             Self::Table => (
                 "dataset",
@@ -209,7 +209,7 @@ impl Tracker {
     pub fn use_rules(&mut self, version: Version) {
         // Open runs keep their old data set names, so races between them and new runs may be missed.
         if self.runs.1.version < version && self.has_events {
-            self.miss(self.now);
+            self.record_missed_events(self.now);
         }
         self.runs.1.version = version;
     }
@@ -218,7 +218,7 @@ impl Tracker {
     /// own encoding must stay compatible with rules 2.
     #[must_use]
     pub fn history(&self) -> Option<&TrackerHistory> {
-        self.runs.is_of_rules_3().then_some(&self.runs.1.history)
+        self.runs.uses_rules_3().then_some(&self.runs.1.history)
     }
 
     /// Restores the saved [`Self::history`] and the rules version that it implies.
@@ -227,8 +227,8 @@ impl Tracker {
         self.runs.1.history = history.unwrap_or_default();
     }
 
-    pub(crate) fn is_of_rules_3(&self) -> bool {
-        self.runs.is_of_rules_3()
+    pub(crate) fn uses_rules_3(&self) -> bool {
+        self.runs.uses_rules_3()
     }
 
     /// Returns the runs that are open or, under rules 3, have just ended.
@@ -236,14 +236,13 @@ impl Tracker {
         let has_just_ended = |run: &LineageRun| {
             run.defect().is_none() && run.end().is_some_and(|(at, _)| self.now.since(at) < MAX_DELAY)
         };
-        let is_current = move |run: &&LineageRun| {
-            run.is_open(self.now) || self.runs.is_of_rules_3() && has_just_ended(run)
-        };
+        let is_current =
+            move |run: &&LineageRun| run.is_open(self.now) || self.runs.uses_rules_3() && has_just_ended(run);
         self.runs.0.values().filter(is_current)
     }
 
     /// Records that events up to this time may have been missed.
-    pub fn miss(&mut self, at: UnixMillis) {
+    pub fn record_missed_events(&mut self, at: UnixMillis) {
         self.missed_at = self.missed_at.max(Some(at));
         self.runs.1.history.last_loss = self.runs.1.history.last_loss.max(at);
     }
@@ -259,15 +258,15 @@ impl Tracker {
             self.add(event, &mut window);
         }
         self.runs.infer_from_related_runs();
-        if self.is_of_rules_3() {
+        if self.uses_rules_3() {
             let owners = window
                 .updated_runs
                 .iter()
-                .filter_map(|key| statements::owner(&self.runs, self.runs.0.get(key)?));
+                .filter_map(|key| statements::statement_parent(&self.runs, self.runs.0.get(key)?));
             window.updated_runs.extend(Vec::from_iter(owners.map(|owner| owner.name.key)));
-            window.unknown.extend(unknown::resources(&self.steps));
-            if self.uncertainty(&window.updated_runs).has_unattributed_loss() {
-                self.miss(since);
+            window.unknown.extend(unknown::resources_with_lost_steps(&self.steps));
+            if self.uncertainty_check(&window.updated_runs).has_unattributed_loss() {
+                self.record_missed_events(since);
             }
         }
         let mut measured =
@@ -275,15 +274,16 @@ impl Tracker {
         if !self.has_events {
             return measured;
         }
-        if self.is_of_rules_3() {
+        if self.uses_rules_3() {
             // This must follow `is_partial`, which may exclude runs.
-            window.unknown.extend(self.uncertainty(&window.updated_runs).datasets());
+            window.unknown.extend(self.uncertainty_check(&window.updated_runs).datasets());
         }
         self.runs.note_flaws(Some(self.now), &mut measured.flaws);
         self.count_races(&mut window, &mut measured);
         self.count_deadlocks(since, &mut window.values, &mut measured);
-        let of_steps =
-            window.first_step.map(|since| locks::find(&self.steps, &self.runs, since, &mut measured.flaws));
+        let of_steps = window
+            .first_step
+            .map(|since| locks::find_lock_hazards(&self.steps, &self.runs, since, &mut measured.flaws));
         for hazard in of_steps.into_iter().flatten().filter(|hazard| hazard.confidence > Confidence::Possible)
         {
             window.values.entry((SeriesSubject::Resource, hazard.dataset.clone())).or_default()[0] += 1;
@@ -292,7 +292,7 @@ impl Tracker {
         measured.witnesses.truncate(MAX_EXAMPLE_HAZARDS);
         let (open, dropped) = self.evict(&mut window);
         self.copy_to_aliases(&mut window);
-        let left_out = self.report(&window, &mut measured.gauges);
+        let left_out = self.add_gauges(&window, &mut measured.gauges);
         let totals = [
             ("lineage.datasets_left_out", left_out),
             ("lineage.open_runs", open),
@@ -311,7 +311,7 @@ impl Tracker {
         measured
     }
 
-    const fn uncertainty<'a>(&'a self, updated_runs: &'a BTreeSet<NameHash>) -> UncertaintyCheck<'a> {
+    const fn uncertainty_check<'a>(&'a self, updated_runs: &'a BTreeSet<NameHash>) -> UncertaintyCheck<'a> {
         UncertaintyCheck {
             runs: &self.runs,
             updated_runs,
@@ -330,20 +330,20 @@ impl Tracker {
             && side.access.write_kind() == Some(Write::Unknown)
             && run.facts.script.is_none()
             && statements::is_dbt_writer(run);
-        self.is_of_rules_3() && (may_have_ended || may_lack_sql)
+        self.uses_rules_3() && (may_have_ended || may_lack_sql)
     }
 
     fn add(&mut self, mut event: LineageEvent, window: &mut WindowAccumulator) {
         let (key, at) = (event.run.key, event.at());
         match &event.content {
-            Content::Run(phase, facts) => {
+            EventContent::Run(phase, facts) => {
                 let known = self.runs.0.get(&key);
                 // A run that reports late may have overlapped the runs of missed events.
-                if self.is_of_rules_3() && known.is_none() && at <= self.runs.1.history.last_loss {
+                if self.uses_rules_3() && known.is_none() && at <= self.runs.1.history.last_loss {
                     window.unknown.extend(facts.mentions.iter().map(|mention| mention.dataset.clone()));
                 }
                 if known.is_none() && at <= self.forgotten_until {
-                    if !self.is_of_rules_3() {
+                    if !self.uses_rules_3() {
                         return;
                     }
                     // The inbox has removed duplicates, so this run may have overlapped the forgotten ones.
@@ -351,23 +351,23 @@ impl Tracker {
                 }
                 let is_heartbeat =
                     *phase == RunPhase::Running && known.is_some_and(|run| run.end().is_none());
-                if self.runs.add(event) || self.is_of_rules_3() && !is_heartbeat {
+                if self.runs.add(event) || self.uses_rules_3() && !is_heartbeat {
                     window.updated_runs.insert(key);
                 }
             }
-            Content::Step(operation, name) => {
+            EventContent::Step(operation, name) => {
                 if *operation != StepOperation::Release {
                     let resource = Dataset { namespace: event.run.namespace.clone(), name: name.clone() };
                     window.values.entry((SeriesSubject::Resource, resource)).or_default();
                 }
                 window.first_step = window.first_step.or(self.steps.insert(event).then_some(at));
             }
-            Content::Pools(_) => {
+            EventContent::Pools(_) => {
                 if self.pools.get(&event.run.namespace).is_none_or(|known| *known < event) {
                     self.pools.insert(event.run.namespace.clone(), event);
                 }
             }
-            Content::Gap => self.miss(at.max(window.since)),
+            EventContent::Gap => self.record_missed_events(at.max(window.since)),
         }
     }
 
@@ -380,7 +380,7 @@ impl Tracker {
             self.steps.retain(|step| step.at() > missed_at);
             return true;
         }
-        if now.since(missed_at) > MAX_PARTIAL_DURATION && self.is_of_rules_3() {
+        if now.since(missed_at) > MAX_PARTIAL_DURATION && self.uses_rules_3() {
             let silent =
                 self.runs.0.values_mut().filter(|run| run.is_open(now) && run.last_event_at <= missed_at);
             silent.for_each(|run| run.exclude(Exclusion::Unconfirmed));
@@ -399,7 +399,7 @@ impl Tracker {
         let mut is_new = |race: &Race<'_>, is_uncertain: bool| {
             let [one, other] = race.sides.map(|side| (side.access.run.name.key, side.access.spelling));
             let has_news = window.updated_runs.contains(&one.0) || window.updated_runs.contains(&other.0);
-            if !self.runs.is_of_rules_3() {
+            if !self.runs.uses_rules_3() {
                 return has_news;
             }
             let id = NameHash::of(&(one.min(other), one.max(other), race.kind as u8));
@@ -412,7 +412,7 @@ impl Tracker {
             !before.contains(&id) && (has_news || is_recent && before.len() < MAX_COUNTED)
         };
         let search = RaceSearch { least: Confidence::Observed, is_live: true };
-        races::find(&self.runs, search, flaws, |dataset, races, is_cut| {
+        races::visit_races(&self.runs, search, flaws, |dataset, races, is_cut| {
             let (mut writers, mut stale, mut readers, mut unpooled) =
                 <(RacingRuns, RacingRuns, RacingRuns, RacingRuns)>::default();
             for race in races {
@@ -454,7 +454,7 @@ impl Tracker {
     /// Creates series for each data set on which a race may have been missed, and copies every data set's
     /// values to its aliases.
     fn copy_to_aliases(&self, window: &mut WindowAccumulator) {
-        let groups = self.runs.groups();
+        let groups = self.runs.representative_names();
         let firsts = window.unknown.iter().filter_map(|name| groups.get(name));
         window.unknown.extend(Vec::from_iter(firsts.map(|first| (*first).clone())));
         for name in &window.unknown {
@@ -484,9 +484,9 @@ impl Tracker {
     ) {
         let mut capacity = RetentionBudget::default();
         self.pools.retain(|_, asked| since < asked.at().plus(POOL_SNAPSHOT_TTL) && capacity.admit(asked));
-        let sensors = deadlocks::sensors(&self.runs);
+        let sensors = deadlocks::sensor_runs(&self.runs);
         for (namespace, asked) in &self.pools {
-            let Content::Pools(pools) = &asked.content else { continue };
+            let EventContent::Pools(pools) = &asked.content else { continue };
             for pool in pools {
                 values
                     .entry((
@@ -508,7 +508,7 @@ impl Tracker {
     /// Adds the gauges of all known tables, resources and pools, and returns the number of names that exceed
     /// the series limit. Names with the latest hazards take priority, then the oldest names, to minimize
     /// series churn.
-    fn report(&mut self, window: &WindowAccumulator, gauges: &mut Vec<Gauge>) -> usize {
+    fn add_gauges(&mut self, window: &WindowAccumulator, gauges: &mut Vec<Gauge>) -> usize {
         let (now, values) = (self.now, &window.values);
         for (name, counts) in values {
             let new = SeriesUsage { first_used: now, last_used: now, last_hazard: UnixMillis::ZERO };
@@ -526,10 +526,10 @@ impl Tracker {
             let count = counted.entry(*subject).or_default();
             *count += 1;
             if *count <= MAX_DATASETS {
-                let (attribute, names) = subject.series();
+                let (attribute, names) = subject.attribute_and_metric_names();
                 let counts = names.iter().copied().zip(values.get(key).copied().unwrap_or_default());
                 let unknown = (UNKNOWN_METRIC, window.unknown.contains(dataset).into());
-                for (name, value) in counts.chain(self.is_of_rules_3().then_some(unknown)) {
+                for (name, value) in counts.chain(self.uses_rules_3().then_some(unknown)) {
                     let attributes =
                         vec![(attribute, dataset.name.clone()), ("namespace", dataset.namespace.clone())];
                     gauges.push(Gauge { name, attributes, value });
@@ -551,20 +551,24 @@ impl Tracker {
             steps.take_while(|step| now.since(step.at()) < MAX_DELAY && capacity.admit(step)).collect();
 
         // A run may name its outputs only when it ends, so the runs that overlap it are kept until then.
-        let retention = if self.is_of_rules_3() { RETENTION } else { MAX_DELAY };
+        let retention = if self.uses_rules_3() { RETENTION } else { MAX_DELAY };
         let starts = self.current_runs().filter_map(|run| Some(run.observed_range()?.0));
         let needed_from = starts.fold(now.minus(retention), UnixMillis::min);
         let mut capacity = RetentionBudget::default();
-        self.runs.1.history.links.keep(|pair, at| now.since(at) < MAX_SILENCE && capacity.admit(pair));
+        self.runs
+            .1
+            .history
+            .links
+            .retain_newest(|pair, at| now.since(at) < MAX_SILENCE && capacity.admit(pair));
         // A statement is needed for as long as the run that it belongs to.
         let ages = self.runs.0.iter().map(|(key, run)| {
             (
-                statements::owner(&self.runs, run)
+                statements::statement_parent(&self.runs, run)
                     .map_or(last_activity(run), |owner| last_activity(owner).max(last_activity(run))),
                 *key,
             )
         });
-        let is_needed = self.still_needed(needed_from);
+        let is_needed = self.runs_to_retain(needed_from);
         let (mut open, mut ended, mut kept, mut dropped) =
             (RetentionBudget::default(), RetentionBudget::default(), 0, 0);
         for (at, key) in ages.collect::<BTreeSet<_>>().into_iter().rev() {
@@ -579,7 +583,7 @@ impl Tracker {
                 continue;
             } else {
                 dropped += 1;
-                if self.runs.is_of_rules_3() {
+                if self.runs.uses_rules_3() {
                     window.unknown.extend(run.facts.mentions.iter().map(|mention| mention.dataset.clone()));
                 }
             }
@@ -590,17 +594,17 @@ impl Tracker {
 
     /// Returns the runs that must be kept under rules 3 even if they ended before `needed_from`, because they
     /// may still affect race detection.
-    fn still_needed(&self, needed_from: UnixMillis) -> BTreeSet<NameHash> {
-        let runs = || self.runs.0.values().filter(|_| self.is_of_rules_3());
+    fn runs_to_retain(&self, needed_from: UnixMillis) -> BTreeSet<NameHash> {
+        let runs = || self.runs.0.values().filter(|_| self.uses_rules_3());
         // A run's children and upstream tasks determine how it writes, so a workflow is evicted as a whole.
         let recent = runs().filter(|run| last_activity(run) >= needed_from);
-        let workflows: BTreeSet<NameHash> = recent.map(|run| self.runs.root(run)).collect();
+        let workflows: BTreeSet<NameHash> = recent.map(|run| self.runs.outermost_run(run)).collect();
         let is_needed = |run: &&LineageRun| {
             let may_report_end =
                 !run.has_reported_end() && (run.observed_range().is_some() || run.defect().is_some());
             // RACE-6 needs no overlap in time.
             let has_version = run.facts.mentions.iter().any(|it| it.write.is_some() && it.version.is_some());
-            may_report_end || has_version || workflows.contains(&self.runs.root(run))
+            may_report_end || has_version || workflows.contains(&self.runs.outermost_run(run))
         };
         runs().filter(is_needed).map(|run| run.name.key).collect()
     }
@@ -631,5 +635,13 @@ impl RacingRuns {
             started.saturating_sub(ends.partition_point(|end| end <= at))
         };
         (1..).zip(&starts).map(running).max().map_or(0, |most| most.max(2))
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Tracker {
+    pub fn miss(&mut self, at: UnixMillis) {
+        self.record_missed_events(at);
     }
 }

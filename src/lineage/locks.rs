@@ -17,7 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    event::{Content, Dataset, Exclusion, LineageEvent, StepOperation},
+    event::{Dataset, EventContent, Exclusion, LineageEvent, StepOperation},
     flaws::{Flaw, Flaws},
     hazard::{Confidence, Hazard, HazardKind},
     rows::NameHash,
@@ -29,11 +29,11 @@ use quorate_types::UnixMillis;
 const MAX_RUNS: usize = 256;
 
 /// The maximum number of locks tracked per run at one time.
-const MAX_HELD: usize = 16;
+const MAX_HELD_LOCKS: usize = 16;
 
 /// The number of runs remembered per pair of locks. [`MAX_CYCLE_LENGTH`] limits the runs in a cycle, and
 /// [`MAX_SEARCHED`] limits the pairs visited per search.
-const MAX_TAKERS: usize = 4;
+const MAX_RUNS_PER_LOCK_PAIR: usize = 4;
 const MAX_CYCLE_LENGTH: usize = 8;
 const MAX_SEARCHED: usize = 128;
 
@@ -93,7 +93,7 @@ struct Clocks<'a> {
 }
 
 impl Clocks<'_> {
-    fn of(&mut self, run: NameHash) -> &mut (usize, VectorClock) {
+    fn clock_entry(&mut self, run: NameHash) -> &mut (usize, VectorClock) {
         let index = self.runs.len();
         self.runs
             .entry(run)
@@ -103,7 +103,7 @@ impl Clocks<'_> {
     /// Returns a copy of a run's vector clock for another clock to merge. Then increments the run's clock, so
     /// that the copy does not cover the run's later steps.
     fn publish(&mut self, run: NameHash) -> VectorClock {
-        let (index, clock) = self.of(run);
+        let (index, clock) = self.clock_entry(run);
         let published = clock.clone();
         clock.0[*index] += 1;
         published
@@ -128,14 +128,14 @@ struct Checker<'a> {
 }
 
 /// Returns the hazards whose last step is at or after `since`.
-pub(crate) fn find(
+pub(crate) fn find_lock_hazards(
     events: &BTreeSet<LineageEvent>,
     runs: &Runs,
     since: UnixMillis,
     flaws: &mut Flaws,
 ) -> Vec<Hazard> {
     let steps = events.iter().filter_map(|event| {
-        let Content::Step(operation, name) = &event.content else { return None };
+        let EventContent::Step(operation, name) = &event.content else { return None };
         Some(ProgramStep {
             event,
             run: event.run.key,
@@ -159,7 +159,7 @@ pub(crate) fn find(
             free_capacity(&mut checker.clocks, to);
             if checker.clocks.runs.contains_key(&from) {
                 let clock = checker.clocks.publish(from);
-                checker.clocks.of(to).1.join(&clock);
+                checker.clocks.clock_entry(to).1.join(&clock);
             }
         }
         free_capacity(&mut checker.clocks, step.run);
@@ -231,17 +231,17 @@ fn find_ambiguous_runs<'a>(
 
 impl<'a> Checker<'a> {
     fn process_step(&mut self, step: ProgramStep<'a>) {
-        let (index, clock) = self.clocks.of(step.run);
+        let (index, clock) = self.clocks.clock_entry(step.run);
         let held = self.held.entry(step.run).or_default();
         let done = ClockedStep { step, held: held.clone(), tick: clock.0[*index] };
         let own = held.iter().rposition(|lock| lock.resource == step.resource);
         match step.operation {
             StepOperation::Acquire => {
-                if held.len() < MAX_HELD {
+                if held.len() < MAX_HELD_LOCKS {
                     held.push(step);
                 }
                 let released = self.clocks.locks.get(&step.resource).cloned().unwrap_or_default();
-                self.clocks.of(step.run).1.join(&released);
+                self.clocks.clock_entry(step.run).1.join(&released);
                 if own.is_none() && !done.held.is_empty() {
                     self.record_nested_acquire(&done);
                 }
@@ -253,12 +253,12 @@ impl<'a> Checker<'a> {
                 let clock = self.clocks.publish(step.run);
                 self.clocks.locks.entry(step.resource).or_default().join(&clock);
             }
-            StepOperation::Read | StepOperation::Write => self.access(done),
+            StepOperation::Read | StepOperation::Write => self.check_access(done),
         }
     }
 
     /// Checks a read or write for unprotected and non-atomic access (LOCK-2, LOCK-3).
-    fn access(&mut self, done: ClockedStep<'a>) {
+    fn check_access(&mut self, done: ClockedStep<'a>) {
         let ProgramStep { run, resource, operation, .. } = done.step;
         let mut history = self.clocks.histories.remove(&resource).unwrap_or_default();
         let writes = operation == StepOperation::Write;
@@ -309,7 +309,7 @@ impl<'a> Checker<'a> {
             let takers = self.nested.entry(lock.resource).or_default().entry(done.step.resource).or_default();
             takers.retain(|taker| taker.step.run != done.step.run);
             takers.insert(0, done.clone());
-            takers.truncate(MAX_TAKERS);
+            takers.truncate(MAX_RUNS_PER_LOCK_PAIR);
         }
     }
 

@@ -7,8 +7,8 @@ use std::{collections::BTreeSet, fmt};
 
 use crate::{
     event::{
-        Content, Dataset, Exclusion, LineageEvent, Mention, NANOS_PER_MILLI, RunFacts, RunName, RunPhase,
-        StepOperation,
+        Dataset, DatasetMention, EventContent, Exclusion, LineageEvent, NANOS_PER_MILLI, RunFacts, RunName,
+        RunPhase, StepOperation,
     },
     rows::{NameHash, RowSet},
     sql::SqlEffects,
@@ -23,7 +23,7 @@ impl LineageEvent {
     /// data sets as incomplete.
     #[must_use]
     pub fn gap() -> Self {
-        Self::placeholder(RunName::unknown(), Content::Gap)
+        Self::placeholder(RunName::unknown(), EventContent::Gap)
     }
 
     /// Returns whether this is the placeholder of a rejected event.
@@ -32,27 +32,29 @@ impl LineageEvent {
         self.exclusion == Exclusion::Rejected
     }
 
-    pub(crate) const fn placeholder(run: RunName, content: Content) -> Self {
+    pub(crate) const fn placeholder(run: RunName, content: EventContent) -> Self {
         Self { nanos: 0, sequence: 0, run, content, exclusion: Exclusion::Rejected, is_from_dbt: false }
     }
 
     /// Returns a placeholder that only names data sets. It uses a synthetic run that ends immediately.
-    pub(crate) fn placeholder_for_datasets(mentions: Vec<Mention>) -> Self {
+    pub(crate) fn placeholder_for_datasets(mentions: Vec<DatasetMention>) -> Self {
         let run = RunName { key: NameHash::of(&mentions), ..RunName::unknown() };
         Self::placeholder(
             run,
-            Content::Run(RunPhase::Fail, Box::new(RunFacts { mentions, ..RunFacts::default() })),
+            EventContent::Run(RunPhase::Fail, Box::new(RunFacts { mentions, ..RunFacts::default() })),
         )
     }
 
     /// Returns the placeholder of an event whose time is wrong.
-    pub(crate) fn without_time(self) -> Self {
+    pub(crate) fn into_skewed_placeholder(self) -> Self {
         let placeholder = match self.content {
-            Content::Run(phase, facts) => Self::placeholder(self.run, lost_facts(phase, *facts)),
-            Content::Step(_, resource) => {
-                Self::placeholder(self.run, Content::Step(StepOperation::Read, resource))
+            EventContent::Run(phase, facts) => {
+                Self::placeholder(self.run, placeholder_content(phase, *facts))
             }
-            Content::Pools(_) | Content::Gap => Self::placeholder_for_datasets(self.mentions()),
+            EventContent::Step(_, resource) => {
+                Self::placeholder(self.run, EventContent::Step(StepOperation::Read, resource))
+            }
+            EventContent::Pools(_) | EventContent::Gap => Self::placeholder_for_datasets(self.mentions()),
         };
         Self { exclusion: Exclusion::ClockOff, ..placeholder }
     }
@@ -65,24 +67,24 @@ impl LineageEvent {
     }
 
     /// Returns the tables, resources or pools that the event names.
-    fn mentions(&self) -> Vec<Mention> {
-        let named = |name: &String| Mention::of_subject(&self.run.namespace, name);
+    fn mentions(&self) -> Vec<DatasetMention> {
+        let named = |name: &String| DatasetMention::for_resource_or_pool(&self.run.namespace, name);
         match &self.content {
-            Content::Run(_, facts) => facts.mentions.clone(),
-            Content::Step(_, resource) => vec![named(resource)],
-            Content::Pools(pools) => pools.iter().map(|pool| named(&pool.name)).collect(),
-            Content::Gap => Vec::new(),
+            EventContent::Run(_, facts) => facts.mentions.clone(),
+            EventContent::Step(_, resource) => vec![named(resource)],
+            EventContent::Pools(pools) => pools.iter().map(|pool| named(&pool.name)).collect(),
+            EventContent::Gap => Vec::new(),
         }
     }
 }
 
 /// Returns the content of the placeholder for a lost run event. It keeps whether the run ended, the run's
 /// data sets, and the parent run that its SQL may belong to.
-pub(crate) fn lost_facts(phase: RunPhase, facts: RunFacts) -> Content {
+pub(crate) fn placeholder_content(phase: RunPhase, facts: RunFacts) -> EventContent {
     let phase = if matches!(phase, RunPhase::Complete | RunPhase::Fail) { phase } else { RunPhase::Other };
     let script = facts.script.filter(|_| facts.task.is_none()).map(|_| SqlEffects::empty());
     let RunFacts { parent, mentions, .. } = facts;
-    Content::Run(phase, Box::new(RunFacts { parent, mentions, script, ..RunFacts::default() }))
+    EventContent::Run(phase, Box::new(RunFacts { parent, mentions, script, ..RunFacts::default() }))
 }
 
 impl RunName {
@@ -92,9 +94,9 @@ impl RunName {
     }
 }
 
-impl Mention {
+impl DatasetMention {
     /// Returns a mention of a program's resource or of a pool.
-    pub(crate) fn of_subject(namespace: &str, name: &str) -> Self {
+    pub(crate) fn for_resource_or_pool(namespace: &str, name: &str) -> Self {
         let dataset = Dataset { namespace: namespace.to_owned(), name: name.to_owned() };
         let spelling = NameHash::of(&dataset);
         Self { dataset, spelling, symlinks: Vec::new(), write: None, version: None, rows: RowSet::default() }
@@ -112,9 +114,9 @@ pub struct LossSummary {
 impl LossSummary {
     /// Adds a lost event, or its placeholder.
     pub fn add(&mut self, event: &LineageEvent) {
-        self.has_gap |= event.content == Content::Gap;
+        self.has_gap |= event.content == EventContent::Gap;
         let mentions = event.mentions();
-        if mentions.is_empty() && matches!(event.content, Content::Run(..)) {
+        if mentions.is_empty() && matches!(event.content, EventContent::Run(..)) {
             self.named.insert(format!("the data sets of {}", event.run));
         }
         self.named.extend(mentions.iter().map(|mention| mention.dataset.to_string()));

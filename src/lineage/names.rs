@@ -7,28 +7,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::{Gauge, Version, event::Dataset, rows::RowSet, subset};
 
 /// A canonical data set name, and the rows that the original spelling selects.
-pub(crate) struct Name {
+pub(crate) struct CanonicalName {
     pub(crate) dataset: Dataset,
     pub(crate) rows: RowSet,
     /// The path suffix that selected these rows.
     partition: String,
 }
 
-impl Name {
+impl CanonicalName {
     pub(crate) const fn is_partition(&self) -> bool {
         !self.partition.is_empty()
     }
 
     /// Returns the data set with its partition suffix kept in the path. Use it for symlinks, whose full path
     /// names one table.
-    pub(crate) fn linked(self) -> Dataset {
+    pub(crate) fn into_symlink_target(self) -> Dataset {
         Dataset { name: self.dataset.name + &self.partition, ..self.dataset }
     }
 }
 
 /// How a store names its data sets.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Style {
+enum NamingStyle {
     /// Tables whose names may or may not depend on case.
     Table,
     /// Tables whose names are in upper case unless they are quoted.
@@ -45,8 +45,8 @@ enum Style {
 }
 
 /// Returns the canonical name, the default port and the naming style for a URI scheme.
-fn store(scheme: &str) -> (&str, &'static str, Style) {
-    use Style::{LowerTable, Object, Other, Path, Stream, Table, UpperTable};
+fn scheme_conventions(scheme: &str) -> (&str, &'static str, NamingStyle) {
+    use NamingStyle::{LowerTable, Object, Other, Path, Stream, Table, UpperTable};
     match scheme {
         "postgres" | "postgresql" => ("postgres", ":5432", Table),
         "mysql" => (scheme, ":3306", Table),
@@ -83,11 +83,11 @@ fn scheme_of(namespace: &str) -> &str {
 }
 
 pub(crate) fn is_stream(dataset: &Dataset) -> bool {
-    store(scheme_of(&dataset.namespace)).2 == Style::Stream
+    scheme_conventions(scheme_of(&dataset.namespace)).2 == NamingStyle::Stream
 }
 
 pub(crate) fn is_path(dataset: &Dataset) -> bool {
-    matches!(store(scheme_of(&dataset.namespace)).2, Style::Object | Style::Path)
+    matches!(scheme_conventions(scheme_of(&dataset.namespace)).2, NamingStyle::Object | NamingStyle::Path)
 }
 
 /// Returns the directories that a data set lies in, if it is a path.
@@ -97,12 +97,12 @@ pub(crate) fn directories(dataset: &Dataset) -> impl Iterator<Item = &str> {
 }
 
 /// Returns a namespace without its port. One server may listen on several ports.
-pub(crate) fn server(namespace: &str) -> &str {
+pub(crate) fn strip_port(namespace: &str) -> &str {
     let is_port = |text: &str| namespace.contains("://") && text.parse::<u16>().is_ok();
     namespace.rsplit_once(':').filter(|(_, port)| is_port(port)).map_or(namespace, |(server, _)| server)
 }
 
-pub(crate) fn canonical(namespace: &str, name: &str, version: Version) -> Name {
+pub(crate) fn canonicalize_name(namespace: &str, name: &str, version: Version) -> CanonicalName {
     let name = name.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(name);
     let address = namespace.split_once("://").map(|(scheme, rest)| {
         // Remove credentials that include a password. Azure puts a container name in the same position,
@@ -112,7 +112,7 @@ pub(crate) fn canonical(namespace: &str, name: &str, version: Version) -> Name {
         let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         (scheme.to_ascii_lowercase(), host.to_ascii_lowercase(), path.trim_end_matches('/'))
     });
-    let whole = |namespace, name| Name {
+    let whole = |namespace, name| CanonicalName {
         dataset: Dataset { namespace, name },
         rows: RowSet::default(),
         partition: String::new(),
@@ -126,7 +126,7 @@ pub(crate) fn canonical(namespace: &str, name: &str, version: Version) -> Name {
         };
     };
     let with_port = |host: &str, port| format!("{host}{}", if host.contains(':') { "" } else { port });
-    let (scheme, port, _) = store(&written);
+    let (scheme, port, _) = scheme_conventions(&written);
     if version == Version::Two {
         let is_known = ["postgres", "mysql", "s3", "gs"].contains(&scheme);
         let (scheme, port) = if is_known { (scheme, port) } else { (&*written, "") };
@@ -144,12 +144,15 @@ pub(crate) fn canonical(namespace: &str, name: &str, version: Version) -> Name {
     if scheme == "file" && ["", "localhost"].contains(&host.as_str()) {
         return normalize_name(scheme.to_owned(), &name);
     }
-    normalize_name(format!("{scheme}://{}{path}", with_port(&usual_host(scheme, &host, port), port)), &name)
+    normalize_name(
+        format!("{scheme}://{}{path}", with_port(&normalize_host(scheme, &host, port), port)),
+        &name,
+    )
 }
 
 const QUOTES: [char; 2] = ['"', '`'];
 
-fn usual_host(scheme: &str, host: &str, default_port: &str) -> String {
+fn normalize_host(scheme: &str, host: &str, default_port: &str) -> String {
     let host = if default_port.is_empty() { host.trim_end_matches(":443") } else { host };
     match scheme {
         "snowflake" => host.trim_end_matches(".snowflakecomputing.com").replace('_', "-"),
@@ -169,64 +172,67 @@ fn usual_host(scheme: &str, host: &str, default_port: &str) -> String {
 /// Returns the number of leading path components that name the table, excluding trailing `key=value`
 /// partitions and a file inside them. In `data/env=prod/orders` the partition is not trailing, so all
 /// components name the table.
-fn table_length(parts: &[&str]) -> usize {
+fn count_table_components(parts: &[&str]) -> usize {
     let is_file = |part: &&str| !part.contains('=') && (part.contains('.') || part.starts_with("part-"));
     let directories = &parts[..parts.len() - usize::from(parts.last().is_some_and(is_file))];
     let last = directories.iter().rposition(|part| !part.contains('='));
     last.map(|last| last + 1).filter(|end| *end < directories.len()).unwrap_or(parts.len())
 }
 
-fn normalize_name(namespace: String, name: &str) -> Name {
+fn normalize_name(namespace: String, name: &str) -> CanonicalName {
     let unquoted = |name: &str| name.replace(['"', '`', '[', ']'], "");
-    let (scheme, _, style) = store(scheme_of(&namespace));
+    let (scheme, _, style) = scheme_conventions(scheme_of(&namespace));
     let (mut rows, mut partition) = (RowSet::default(), String::new());
     let name = match style {
-        Style::Table if scheme == "bigquery" => {
+        NamingStyle::Table if scheme == "bigquery" => {
             let name = unquoted(name).replace(':', ".");
             let (table, decorator) = name.split_once('$').unwrap_or((&name, ""));
-            rows = subset::of_path(decorator);
+            rows = subset::rows_under_path(decorator);
             table.to_owned()
         }
-        Style::Table => unquoted(name),
-        Style::LowerTable => unquoted(name).to_lowercase(),
+        NamingStyle::Table => unquoted(name),
+        NamingStyle::LowerTable => unquoted(name).to_lowercase(),
         // Every second piece is inside quotes.
-        Style::UpperTable => {
+        NamingStyle::UpperTable => {
             let piece = |(index, text): (usize, &str)| {
                 if index % 2 == 0 { text.to_uppercase() } else { text.to_owned() }
             };
             name.split('"').enumerate().map(piece).collect()
         }
-        Style::Object | Style::Path => {
+        NamingStyle::Object | NamingStyle::Path => {
             let parts = Vec::from_iter(name.split('/').filter(|part| !part.is_empty()));
-            let end = table_length(&parts);
+            let end = count_table_components(&parts);
             partition = parts[end..].iter().flat_map(|part| ["/", part]).collect();
-            rows = subset::of_path(&partition);
-            let is_absolute = style == Style::Path && (scheme != "file" || name.starts_with('/'));
+            rows = subset::rows_under_path(&partition);
+            let is_absolute = style == NamingStyle::Path && (scheme != "file" || name.starts_with('/'));
             format!("{}{}", if is_absolute || parts.is_empty() { "/" } else { "" }, parts[..end].join("/"))
         }
-        Style::Stream | Style::Other => name.replace(QUOTES, ""),
+        NamingStyle::Stream | NamingStyle::Other => name.replace(QUOTES, ""),
     };
-    Name { dataset: Dataset { namespace, name }, rows, partition }
+    CanonicalName { dataset: Dataset { namespace, name }, rows, partition }
 }
 
 /// Repeats each data set's gauges under the other spellings that policies use for it. A policy may name a
 /// namespace, a name, or both.
-pub fn respell(gauges: &mut Vec<Gauge>, wanted: &BTreeSet<(Option<&str>, Option<&str>)>) {
-    fn named(gauge: &Gauge) -> Option<(&str, &str)> {
+pub fn copy_gauges_to_spellings(gauges: &mut Vec<Gauge>, wanted: &BTreeSet<(Option<&str>, Option<&str>)>) {
+    fn namespace_and_name(gauge: &Gauge) -> Option<(&str, &str)> {
         let [("dataset", name), ("namespace", namespace)] = &gauge.attributes[..] else { return None };
         Some((namespace, name))
     }
     let mut spellings: BTreeMap<(&str, Option<String>), Vec<_>> = BTreeMap::new();
-    for own in gauges.iter().filter_map(named).map(|(namespace, _)| namespace).collect::<BTreeSet<_>>() {
+    for own in
+        gauges.iter().filter_map(namespace_and_name).map(|(namespace, _)| namespace).collect::<BTreeSet<_>>()
+    {
         for (namespace, name) in wanted {
-            let meant = canonical(namespace.unwrap_or(own), name.unwrap_or_default(), Version::Three).dataset;
+            let meant =
+                canonicalize_name(namespace.unwrap_or(own), name.unwrap_or_default(), Version::Three).dataset;
             if meant.namespace == own {
                 spellings.entry((own, name.map(|_| meant.name))).or_default().push((*namespace, *name));
             }
         }
     }
     let mut more = Vec::new();
-    for (gauge, own) in gauges.iter().filter_map(|gauge| Some((gauge, named(gauge)?))) {
+    for (gauge, own) in gauges.iter().filter_map(|gauge| Some((gauge, namespace_and_name(gauge)?))) {
         let keys = [(own.0, Some(own.1.to_owned())), (own.0, None)];
         let spelled = keys.iter().filter_map(|key| spellings.get(key)).flatten();
         let spelled: BTreeSet<_> =

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     deadlocks,
-    event::{Content, Dataset, Exclusion, LineageEvent},
+    event::{Dataset, EventContent, Exclusion, LineageEvent},
     flaws::{Flaw, Flaws},
     hazard::{Confidence, Hazard},
     inbox, locks,
@@ -30,10 +30,10 @@ pub struct RecordingAnalysis {
 /// Analyzes a recording and returns the hazards with a confidence of at least `least`.
 #[must_use]
 pub fn examine(events: Vec<LineageEvent>, least: Confidence) -> RecordingAnalysis {
-    examine_by(events, RaceSearch { least, is_live: false })
+    examine_with_options(events, RaceSearch { least, is_live: false })
 }
 
-pub(crate) fn examine_by(mut events: Vec<LineageEvent>, search: RaceSearch) -> RecordingAnalysis {
+pub(crate) fn examine_with_options(mut events: Vec<LineageEvent>, search: RaceSearch) -> RecordingAnalysis {
     let mut flaws = Flaws::default();
     events.sort_unstable();
     for pair in events.windows(2).filter(|pair| pair[0] == pair[1]) {
@@ -44,20 +44,20 @@ pub(crate) fn examine_by(mut events: Vec<LineageEvent>, search: RaceSearch) -> R
     let (mut runs, mut steps, mut pools) = (Runs::default(), BTreeSet::new(), Vec::new());
     for event in events {
         match event.content {
-            Content::Run(..) => _ = runs.add(event),
-            Content::Step(..) => _ = steps.insert(event),
-            Content::Pools(_) => pools.push(event),
-            Content::Gap => {}
+            EventContent::Run(..) => _ = runs.add(event),
+            EventContent::Step(..) => _ = steps.insert(event),
+            EventContent::Pools(_) => pools.push(event),
+            EventContent::Gap => {}
         }
     }
     runs.infer_from_related_runs();
     runs.note_flaws(None, &mut flaws);
     let (mut hazards, mut datasets) = (find_deadlocks(&runs, &pools), 0);
-    races::find(&runs, search, &mut flaws, |dataset, races, _| {
+    races::visit_races(&runs, search, &mut flaws, |dataset, races, _| {
         datasets += 1;
         hazards.extend(races.iter().map(|race| race.to_hazard(dataset)));
     });
-    hazards.extend(locks::find(&steps, &runs, UnixMillis::ZERO, &mut flaws));
+    hazards.extend(locks::find_lock_hazards(&steps, &runs, UnixMillis::ZERO, &mut flaws));
     hazards.retain(|hazard| hazard.confidence >= search.least);
     hazards.sort_by_key(|hazard| hazard.timeline.first().map(|moment| moment.at_ms));
     let all: BTreeSet<_> = runs.0.keys().chain(steps.iter().map(|step| &step.run.key)).collect();
@@ -66,7 +66,7 @@ pub(crate) fn examine_by(mut events: Vec<LineageEvent>, search: RaceSearch) -> R
 
 /// Returns each deadlock once, even if it appears in several consecutive pool snapshots.
 fn find_deadlocks(runs: &Runs, pools: &[LineageEvent]) -> Vec<Hazard> {
-    let mut sensors = deadlocks::sensors(runs);
+    let mut sensors = deadlocks::sensor_runs(runs);
     let mut hazards = Vec::new();
     let mut lasting: BTreeMap<&str, BTreeSet<Dataset>> = BTreeMap::new();
     for asked in pools.iter().filter(|asked| asked.exclusion == Exclusion::None) {

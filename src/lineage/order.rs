@@ -18,7 +18,7 @@ pub(crate) const MAX_ANCESTORS: usize = 8;
 
 /// The base budget of graph edges that all searches together may follow. [`EDGES_PER_RUN`] is added for each
 /// run.
-const EDGES: usize = 1_000_000;
+const BASE_EDGE_BUDGET: usize = 1_000_000;
 const EDGES_PER_RUN: usize = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,7 +49,7 @@ impl<'a> RunOrder<'a> {
             }
         }
         before.retain(|_, earlier| !earlier.is_empty());
-        Self { runs, before, edges_left: Cell::new(EDGES + EDGES_PER_RUN * runs.0.len()) }
+        Self { runs, before, edges_left: Cell::new(BASE_EDGE_BUDGET + EDGES_PER_RUN * runs.0.len()) }
     }
 
     /// Returns the ancestors of a run, nearest first.
@@ -59,7 +59,7 @@ impl<'a> RunOrder<'a> {
 
     /// Returns whether the task graph rules out a race between two runs. Once the search budget is exhausted,
     /// it returns true for any run with dependencies.
-    pub(crate) fn separates(&self, one: &LineageRun, other: &LineageRun) -> bool {
+    pub(crate) fn rules_out_race(&self, one: &LineageRun, other: &LineageRun) -> bool {
         let (one, other) = (self.nodes(one.name.key), self.nodes(other.name.key));
         one.contains(&other[0])
             || other.contains(&one[0])

@@ -20,7 +20,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    access::{DatasetAccess, NEVER, UpstreamAccess, accesses},
+    access::{DatasetAccess, NEVER, UpstreamAccess, accesses_by_dataset},
     event::Dataset,
     flaws::{Flaw, Flaws},
     hazard::{
@@ -78,14 +78,14 @@ pub(crate) struct RaceSearch {
 }
 
 /// Visits every data set that is written, with its races and whether some pairs were not compared.
-pub(crate) fn find(
+pub(crate) fn visit_races(
     runs: &Runs,
     search: RaceSearch,
     flaws: &mut Flaws,
     mut visit: impl FnMut(&Dataset, &[Race<'_>], bool),
 ) {
     let order = RunOrder::new(runs);
-    for (dataset, accesses) in &mut accesses(runs, &order, flaws) {
+    for (dataset, accesses) in &mut accesses_by_dataset(runs, &order, flaws) {
         // RACE-7: later overlaps of an abandoned run are only possible races, so only a search for those
         // needs them.
         let is_abandoned =
@@ -94,11 +94,11 @@ pub(crate) fn find(
             accesses.iter_mut().filter(is_abandoned).for_each(|access| access.to = NEVER);
         }
         if accesses.iter().any(|access| access.write_kind().is_some()) {
-            if runs.is_of_rules_3() && names::is_stream(dataset) {
+            if runs.uses_rules_3() && names::is_stream(dataset) {
                 visit(dataset, &[], false); // RACE-2
                 continue;
             }
-            let (races, is_cut) = sweep(accesses, &order, search);
+            let (races, is_cut) = find_races_among(accesses, &order, search);
             let is_cut = is_cut || order.is_exhausted();
             if is_cut {
                 flaws.note(Flaw::TooManyAtOnce, dataset);
@@ -109,7 +109,7 @@ pub(crate) fn find(
 }
 
 /// Returns the races among the accesses, and whether any comparisons were skipped.
-fn sweep<'a>(
+fn find_races_among<'a>(
     accesses: &'a [DatasetAccess<'a>],
     order: &RunOrder<'_>,
     search: RaceSearch,
@@ -127,17 +127,18 @@ fn sweep<'a>(
         };
         let race =
             |other| Race::between(other, access, search).filter(|race| race.confidence >= search.least);
-        let is_unordered = |race: &Race<'_>| !order.separates(race.sides[0].access.run, access.run);
+        let is_unordered = |race: &Race<'_>| !order.rules_out_race(race.sides[0].access.run, access.run);
         for (class, others) in running.iter_mut().enumerate() {
-            others.retain(|other| other.to > access.earliest());
+            others.retain(|other| other.to > access.earliest_start());
             if class != own || own == 2 {
                 let mut harmful = others.iter().rev().copied().filter_map(race).filter(is_unordered);
                 races.extend(harmful.by_ref().take(MAX_PARTNERS));
                 is_cut |= is_full[class] || harmful.next().is_some();
             }
         }
-        if let Some(version) = access.read_version.filter(|_| makes_a_version(access)) {
-            let ended = by_version.insert(version, access).filter(|other| other.to <= access.earliest());
+        if let Some(version) = access.read_version.filter(|_| creates_dataset_version(access)) {
+            let ended =
+                by_version.insert(version, access).filter(|other| other.to <= access.earliest_start());
             races.extend(ended.and_then(race).filter(is_unordered));
         }
         if running[own].len() == MAX_COMPARED {
@@ -149,7 +150,7 @@ fn sweep<'a>(
     (races, is_cut)
 }
 
-fn makes_a_version(access: &DatasetAccess<'_>) -> bool {
+fn creates_dataset_version(access: &DatasetAccess<'_>) -> bool {
     let has_completed = matches!(access.run.end(), Some((_, RunEnding::Completed)));
     has_completed && access.write_kind().is_some() && access.written_version != access.read_version
 }
@@ -200,7 +201,7 @@ impl<'a> Race<'a> {
         let (kind, confidence) = classify_conflict(sides)?;
         // RACE-6
         let is_one_version = one.read_version.is_some() && one.read_version == other.read_version;
-        if is_one_version && makes_a_version(one) && makes_a_version(other) {
+        if is_one_version && creates_dataset_version(one) && creates_dataset_version(other) {
             return Some(Self { kind: HazardKind::LostUpdate, confidence: Proven, sides });
         }
         // RACE-1
@@ -288,7 +289,9 @@ fn add_to_timeline(access: &DatasetAccess<'_>, hazard: &mut Hazard) {
         (Some(_), Some(Write::Unknown)) => {
             hazard.note(&run.name, "has SQL that does not show how it writes, so this race may be harmless");
         }
-        (None, Some(Write::Unknown)) => hazard.note(&run.name, "reports no SQL, so this race may be harmless"),
+        (None, Some(Write::Unknown)) => {
+            hazard.note(&run.name, "reports no SQL, so this race may be harmless");
+        }
         _ => {}
     }
 }

@@ -50,7 +50,7 @@ enum Scale {
 
 /// Maps a constant to its type and an integer. Ordered values map to even integers, so that odd integers can
 /// represent exclusive bounds.
-fn point(constant: &str) -> Option<(Scale, i128)> {
+fn encode_constant(constant: &str) -> Option<(Scale, i128)> {
     let constant = constant.trim();
     if let Ok(number) = constant.parse::<i64>() {
         Some((Scale::Number, 2 * i128::from(number)))
@@ -81,11 +81,11 @@ struct Column {
 }
 
 impl Column {
-    fn is_like(&self, other: &Self) -> bool {
+    fn has_same_name_and_scale(&self, other: &Self) -> bool {
         (self.name, self.scale) == (other.name, other.scale)
     }
 
-    fn common<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (i128, i128)> + 'a {
+    fn intersect_ranges<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (i128, i128)> + 'a {
         let cuts = |a: &'a (i128, i128)| other.ranges.iter().map(|b| (a.0.max(b.0), a.1.min(b.1)));
         self.ranges.iter().flat_map(cuts).filter(|(low, high)| low <= high)
     }
@@ -101,23 +101,24 @@ impl Column {
 }
 
 impl RowSet {
-    pub(crate) fn equal(name: NameHash, constant: &str) -> Self {
-        let column = point(constant).map(|(scale, at)| Column { name, scale, ranges: vec![(at, at)] });
+    pub(crate) fn where_equal(name: NameHash, constant: &str) -> Self {
+        let column =
+            encode_constant(constant).map(|(scale, at)| Column { name, scale, ranges: vec![(at, at)] });
         Self(column.into_iter().collect())
     }
 
-    pub(crate) fn above(name: NameHash, low: Bound<&str>) -> Self {
+    pub(crate) fn where_above(name: NameHash, low: Bound<&str>) -> Self {
         Self::from_bound(name, low, |at, gap| (at + gap, i128::MAX))
     }
 
-    pub(crate) fn below(name: NameHash, high: Bound<&str>) -> Self {
+    pub(crate) fn where_below(name: NameHash, high: Bound<&str>) -> Self {
         Self::from_bound(name, high, |at, gap| (i128::MIN, at - gap))
     }
 
     fn from_bound(name: NameHash, bound: Bound<&str>, range: fn(i128, i128) -> (i128, i128)) -> Self {
         let (at, gap) = match bound {
-            Bound::Included(constant) => (point(constant), 0),
-            Bound::Excluded(constant) => (point(constant), 1),
+            Bound::Included(constant) => (encode_constant(constant), 0),
+            Bound::Excluded(constant) => (encode_constant(constant), 1),
             Bound::Unbounded => (None, 0),
         };
         let ordered = at.filter(|(scale, _)| *scale != Scale::Text);
@@ -135,8 +136,8 @@ impl RowSet {
 
     pub(crate) fn and(mut self, other: Self) -> Self {
         for column in other.0 {
-            if let Some(own) = self.0.iter_mut().find(|own| own.is_like(&column)) {
-                own.set(own.common(&column).collect());
+            if let Some(own) = self.0.iter_mut().find(|own| own.has_same_name_and_scale(&column)) {
+                own.set(own.intersect_ranges(&column).collect());
             } else if self.0.len() < MAX_COLUMNS {
                 self.0.push(column);
             }
@@ -145,7 +146,7 @@ impl RowSet {
     }
 
     pub(crate) fn or(mut self, other: Self) -> Self {
-        self.0.retain(|own| other.0.iter().any(|column| own.is_like(column)));
+        self.0.retain(|own| other.0.iter().any(|column| own.has_same_name_and_scale(column)));
         self.after_reinsert(other)
     }
 
@@ -153,7 +154,7 @@ impl RowSet {
     /// constrain a column, the new rows are assumed to have the same values in it as the deleted rows.
     pub(crate) fn after_reinsert(mut self, inserted: Self) -> Self {
         for column in inserted.0 {
-            if let Some(own) = self.0.iter_mut().find(|own| own.is_like(&column)) {
+            if let Some(own) = self.0.iter_mut().find(|own| own.has_same_name_and_scale(&column)) {
                 own.set([&own.ranges[..], &column.ranges].concat());
             }
         }
@@ -161,14 +162,18 @@ impl RowSet {
     }
 
     /// Removes the constraint on a column, for example because an update may set it to any value.
-    pub(crate) fn without(mut self, name: NameHash) -> Self {
+    pub(crate) fn without_column(mut self, name: NameHash) -> Self {
         self.0.retain(|column| column.name != name);
         self
     }
 
     pub(crate) fn is_disjoint(&self, other: &Self) -> bool {
-        let parts =
-            |own: &Column| other.0.iter().any(|it| own.is_like(it) && own.common(it).next().is_none());
+        let parts = |own: &Column| {
+            other
+                .0
+                .iter()
+                .any(|it| own.has_same_name_and_scale(it) && own.intersect_ranges(it).next().is_none())
+        };
         self.0.iter().any(parts)
     }
 }

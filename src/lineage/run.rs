@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     Version,
-    event::{Content, Dataset, Exclusion, LineageEvent, RunFacts, RunName, RunPhase},
+    event::{Dataset, EventContent, Exclusion, LineageEvent, RunFacts, RunName, RunPhase},
     flaws::{Flaw, Flaws},
     live::TrackerHistory,
     order::MAX_ANCESTORS,
@@ -116,7 +116,7 @@ impl LineageRun {
     }
 
     /// Returns the key shared by all attempts of a task: workflow run, job name and map index.
-    fn instance(&self) -> Option<(NameHash, &str, Option<u64>)> {
+    fn task_instance_key(&self) -> Option<(NameHash, &str, Option<u64>)> {
         Some((self.facts.parent?, &self.name.job, self.facts.task.as_ref().and_then(|task| task.map_index)))
     }
 }
@@ -132,22 +132,22 @@ pub(crate) struct RunContext {
 }
 
 impl Runs {
-    pub(crate) fn is_of_rules_3(&self) -> bool {
+    pub(crate) fn uses_rules_3(&self) -> bool {
         self.1.version >= Version::Three
     }
 
     /// Maps each linked name to the representative name of its data set. The map is empty under rules 2.
-    pub(crate) fn groups(&self) -> BTreeMap<&Dataset, &Dataset> {
-        let runs = self.0.values().filter(|_| self.is_of_rules_3());
-        self.1.history.links.groups(runs.map(|run| &run.facts.mentions[..]))
+    pub(crate) fn representative_names(&self) -> BTreeMap<&Dataset, &Dataset> {
+        let runs = self.0.values().filter(|_| self.uses_rules_3());
+        self.1.history.links.representative_names(runs.map(|run| &run.facts.mentions[..]))
     }
 
     /// Adds an event to its run. Returns whether the event may reveal a previously unknown overlap in the
     /// past.
     pub(crate) fn add(&mut self, event: LineageEvent) -> bool {
         let at = event.at();
-        let Content::Run(phase, facts) = event.content else { return false };
-        if self.is_of_rules_3() {
+        let EventContent::Run(phase, facts) = event.content else { return false };
+        if self.uses_rules_3() {
             self.1.history.links.add(&facts.mentions, at);
         }
         let run = self.0.entry(event.run.key).or_insert_with(|| LineageRun {
@@ -187,23 +187,24 @@ impl Runs {
     /// Updates each run with what its workflow and retries imply. An inferred end is kept after those runs
     /// are evicted.
     pub(crate) fn infer_from_related_runs(&mut self) {
-        if self.is_of_rules_3() {
+        if self.uses_rules_3() {
             let lost = self.0.values().filter(|run| run.exclusion != Exclusion::None);
             // If one of a run's statements is lost, the run's effect is unknown.
-            let owners = lost.filter_map(|run| Some((statements::owner(self, run)?.name.key, run.exclusion)));
+            let owners = lost
+                .filter_map(|run| Some((statements::statement_parent(self, run)?.name.key, run.exclusion)));
             for (owner, exclusion) in Vec::from_iter(owners) {
                 self.0.entry(owner).and_modify(|owner| owner.exclude(exclusion));
             }
             // The first pass finds the retried tasks, and the second one the jobs that they leave behind.
-            self.presume_ends();
+            self.infer_missing_ends();
         }
-        self.presume_ends();
+        self.infer_missing_ends();
     }
 
-    fn presume_ends(&mut self) {
+    fn infer_missing_ends(&mut self) {
         let mut attempts: BTreeMap<_, BTreeMap<UnixMillis, Option<u64>>> = BTreeMap::new();
         for run in self.valid_runs() {
-            if let Some((instance, start)) = run.instance().zip(run.start()) {
+            if let Some((instance, start)) = run.task_instance_key().zip(run.start()) {
                 attempts.entry(instance).or_default().insert(start, run.attempt());
             }
         }
@@ -216,7 +217,7 @@ impl Runs {
             let is_early =
                 workflow.and_then(LineageRun::start).is_some_and(|start| first.plus(GRACE) < start);
             // A detached job outlives its parent, but a task does not outlive its workflow.
-            let may_outlive = self.is_of_rules_3() && run.facts.task.is_none();
+            let may_outlive = self.uses_rules_3() && run.facts.task.is_none();
             let is_outside = is_early || !may_outlive && ended.is_some_and(|at| last > at.plus(MAX_DELAY));
             let ancestors =
                 std::iter::successors(self.parent(run), |run| self.parent(run)).take(MAX_ANCESTORS);
@@ -225,8 +226,9 @@ impl Runs {
                 .filter(|(_, ending)| matches!(ending, RunEnding::Failed | RunEnding::Retried));
             let failed = failures.map(|(at, _)| at).min().filter(|_| may_outlive);
             let unreported = if may_outlive { RunEnding::Abandoned } else { RunEnding::Orphaned };
-            let next =
-                attempts.get(&run.instance()?).and_then(|all| all.range(last.plus(Millis::new(1))..).next());
+            let next = attempts
+                .get(&run.task_instance_key()?)
+                .and_then(|all| all.range(last.plus(Millis::new(1))..).next());
             let retried = next.filter(|(_, attempt)| attempt.is_none() || **attempt != run.attempt());
             let ends = [
                 retried.map(|(at, _)| (*at, RunEnding::Retried)),
@@ -248,7 +250,7 @@ impl Runs {
     }
 
     /// Returns the outermost run that a run is part of, or the run itself.
-    pub(crate) fn root(&self, run: &LineageRun) -> NameHash {
+    pub(crate) fn outermost_run(&self, run: &LineageRun) -> NameHash {
         let ancestors = std::iter::successors(run.facts.parent, |key| self.0.get(key)?.facts.parent);
         ancestors.take(MAX_ANCESTORS).last().unwrap_or(run.name.key)
     }
@@ -267,7 +269,7 @@ impl Runs {
             let no_end =
                 (run.ends.is_none() && run.observed_range().is_some() && is_over).then_some(Flaw::NoEnd);
             let lacks_outputs = is_over
-                && statements::owner(self, run).is_none()
+                && statements::statement_parent(self, run).is_none()
                 && mentions.iter().all(|mention| mention.write.is_none());
             let of_sql = script.as_ref().and_then(|script| match script.is_fully_parsed {
                 false => Some(Flaw::UnreadableSql),

@@ -24,7 +24,7 @@ pub(crate) fn is_dbt_writer(run: &LineageRun) -> bool {
 
 /// Returns whether a run's children may still report the statement with which it writes.
 pub(crate) fn awaits_sql(runs: &Runs, run: &LineageRun, has_statements: bool) -> bool {
-    runs.is_of_rules_3()
+    runs.uses_rules_3()
         && run.end().is_none()
         && run.facts.script.is_none()
         && run.facts.task.is_none()
@@ -32,17 +32,17 @@ pub(crate) fn awaits_sql(runs: &Runs, run: &LineageRun, has_statements: bool) ->
 }
 
 /// Returns the parent run if this run is a SQL statement that operates on the parent's data sets.
-pub(crate) fn owner<'a>(runs: &'a Runs, run: &LineageRun) -> Option<&'a LineageRun> {
-    let is_statement = runs.is_of_rules_3() && run.facts.script.is_some() && run.facts.mentions.is_empty();
+pub(crate) fn statement_parent<'a>(runs: &'a Runs, run: &LineageRun) -> Option<&'a LineageRun> {
+    let is_statement = runs.uses_rules_3() && run.facts.script.is_some() && run.facts.mentions.is_empty();
     runs.parent(run)
         .filter(|parent| is_statement && parent.facts.script.is_none() && !parent.facts.mentions.is_empty())
 }
 
 /// Returns the combined SQL of each run whose statements are reported as child runs.
-pub(crate) fn scripts(runs: &Runs) -> BTreeMap<NameHash, SqlEffects> {
+pub(crate) fn sql_effects_by_parent(runs: &Runs) -> BTreeMap<NameHash, SqlEffects> {
     let mut children: BTreeMap<NameHash, Vec<&LineageRun>> = BTreeMap::new();
     for run in runs.0.values() {
-        if let Some(parent) = owner(runs, run) {
+        if let Some(parent) = statement_parent(runs, run) {
             children.entry(parent.name.key).or_default().push(run);
         }
     }
@@ -55,7 +55,7 @@ pub(crate) fn scripts(runs: &Runs) -> BTreeMap<NameHash, SqlEffects> {
 
 /// Removes each access that happens during a write by an enclosing Spark command of the same application.
 /// `accesses` must be sorted by start time.
-pub(crate) fn remove_inner(accesses: &mut Vec<DatasetAccess<'_>>) {
+pub(crate) fn remove_nested_spark_accesses(accesses: &mut Vec<DatasetAccess<'_>>) {
     let is_outer = |run: &LineageRun| {
         run.facts.task.is_none() && OUTER_COMMANDS.iter().any(|it| run.name.job.contains(it))
     };

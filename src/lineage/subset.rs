@@ -12,8 +12,8 @@ use crate::{
 /// The maximum nesting depth of `binary` conditions. Each level parses its nested JSON again.
 const MAX_DEPTH: usize = 16;
 
-/// Returns the rows of a condition of any kind: `partition`, `location`, `compare` or `binary`.
-pub(crate) fn rows(condition: Json<'_>, dataset: &Dataset) -> RowSet {
+/// Returns the rows of a condition of any kind: `partition`, `rows_at_location`, `compare` or `binary`.
+pub(crate) fn condition_rows(condition: Json<'_>, dataset: &Dataset) -> RowSet {
     rows_with_depth_limit(condition, dataset, MAX_DEPTH)
 }
 
@@ -25,25 +25,25 @@ fn rows_with_depth_limit(condition: Json<'_>, dataset: &Dataset, depth: usize) -
     match operator.uppercase_text().as_str() {
         "AND" => side(left).and(side(right)),
         "OR" => side(left).or(side(right)),
-        _ if locations.is_list() => any(locations, |json| location(&json.text()?, dataset)),
+        _ if locations.is_list() => union_of_rows(locations, |json| rows_at_location(&json.text()?, dataset)),
         _ if left.is_object() => {
             comparison_rows(left, &comparison.uppercase_text(), right).unwrap_or_default()
         }
-        _ => partitions(condition),
+        _ => partition_rows(condition),
     }
 }
 
-fn any<'a>(list: Json<'a>, rows: impl Fn(Json<'a>) -> Option<RowSet>) -> RowSet {
+fn union_of_rows<'a>(list: Json<'a>, rows: impl Fn(Json<'a>) -> Option<RowSet>) -> RowSet {
     let items = list.items(MAX_LISTED).unwrap_or_default();
     items.into_iter().map(|item| rows(item).unwrap_or_default()).reduce(RowSet::or).unwrap_or_default()
 }
 
-pub(crate) fn partitions(condition: Json<'_>) -> RowSet {
-    any(condition.field("partitions"), |partition| {
+pub(crate) fn partition_rows(condition: Json<'_>) -> RowSet {
+    union_of_rows(condition.field("partitions"), |partition| {
         let mut rows = RowSet::default();
-        partition.field("dimensions").each(&mut |column, value| {
+        partition.field("dimensions").for_each_member(&mut |column, value| {
             if let Some(value) = value.text() {
-                rows = std::mem::take(&mut rows).and(RowSet::equal(NameHash::caseless(column), &value));
+                rows = std::mem::take(&mut rows).and(RowSet::where_equal(NameHash::caseless(column), &value));
             }
         });
         Some(rows)
@@ -58,35 +58,39 @@ fn comparison_rows(left: Json<'_>, comparison: &str, right: Json<'_>) -> Option<
     let (column, value) = plain.or_else(|| pair(right, left))?;
     let column = NameHash::caseless(&column);
     let (is_greater, bound) = match comparison {
-        "EQUAL" => return Some(RowSet::equal(column, &value)),
+        "EQUAL" => return Some(RowSet::where_equal(column, &value)),
         "GREATER_THAN" => (true, Excluded(&*value)),
         "GREATER_EQUAL_THAN" => (true, Included(&*value)),
         "LESS_THAN" => (false, Excluded(&*value)),
         "LESS_EQUAL_THAN" => (false, Included(&*value)),
         _ => return None,
     };
-    Some(if is_greater == is_mirrored { RowSet::below(column, bound) } else { RowSet::above(column, bound) })
+    Some(if is_greater == is_mirrored {
+        RowSet::where_below(column, bound)
+    } else {
+        RowSet::where_above(column, bound)
+    })
 }
 
 /// Returns the rows at a location, or `None` if it is outside the data set's directory and so cannot be
 /// compared.
-fn location(uri: &str, dataset: &Dataset) -> Option<RowSet> {
+fn rows_at_location(uri: &str, dataset: &Dataset) -> Option<RowSet> {
     let path = uri.split_once("://").map_or(Some(uri), |(_, rest)| Some(rest.split_once('/')?.1))?;
     let below = path
         .trim_start_matches("file:")
         .trim_start_matches('/')
         .strip_prefix(dataset.name.trim_start_matches('/'))?;
-    Some(of_path(below.strip_prefix('/')?))
+    Some(rows_under_path(below.strip_prefix('/')?))
 }
 
 /// Returns the rows under a path within a data set. A component such as `day=1` constrains the column `day`.
 /// Any other component constrains a pseudo-column for its position in the path.
-pub(crate) fn of_path(path: &str) -> RowSet {
+pub(crate) fn rows_under_path(path: &str) -> RowSet {
     // A glob pattern or an escape sequence cannot be compared literally.
     let is_literal = |part: &&str| !part.contains(['*', '?', '{', '[', '%']) && !part.starts_with('.');
     let column = |(position, part): (usize, &str)| match part.split_once('=') {
-        Some((column, value)) => RowSet::equal(NameHash::caseless(column), value),
-        None => RowSet::equal(NameHash::exact(&format!("/{position}")), part),
+        Some((column, value)) => RowSet::where_equal(NameHash::caseless(column), value),
+        None => RowSet::where_equal(NameHash::exact(&format!("/{position}")), part),
     };
     path.split('/')
         .filter(|part| !part.is_empty())

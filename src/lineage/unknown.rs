@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     access::NEVER,
-    event::{Content, Dataset, Exclusion, LineageEvent},
+    event::{Dataset, EventContent, Exclusion, LineageEvent},
     live::MAX_PARTIAL_DURATION,
     rows::NameHash,
     run::{LineageRun, Runs},
@@ -28,11 +28,11 @@ impl<'a> UncertaintyCheck<'a> {
         let owner = |run: &'a LineageRun| {
             self.runs.parent(run).filter(|_| run.facts.mentions.is_empty()).unwrap_or(run)
         };
-        let doubtful = self.runs.0.values().filter(|run| self.is_doubtful(run)).map(owner);
+        let doubtful = self.runs.0.values().filter(|run| self.may_have_missed_race(run)).map(owner);
         let doubtful: BTreeMap<NameHash, &LineageRun> = doubtful.map(|run| (run.name.key, run)).collect();
         let named =
             doubtful.into_values().flat_map(|run| &run.facts.mentions).map(|mention| &mention.dataset);
-        named.chain(self.shared_with_left_out()).cloned()
+        named.chain(self.datasets_shared_with_excluded_runs()).cloned()
     }
 
     /// Returns whether a SQL statement with an unknown parent was excluded or arrived too late. It may have
@@ -47,7 +47,7 @@ impl<'a> UncertaintyCheck<'a> {
         })
     }
 
-    fn is_doubtful(&self, run: &LineageRun) -> bool {
+    fn may_have_missed_race(&self, run: &LineageRun) -> bool {
         let has_news = self.updated_runs.contains(&run.name.key);
         if run.defect().is_some() {
             return has_news
@@ -64,12 +64,12 @@ impl<'a> UncertaintyCheck<'a> {
     }
 
     /// Returns the data sets on which a current run may overlap a run that is excluded from detection.
-    fn shared_with_left_out(&self) -> Vec<&'a Dataset> {
+    fn datasets_shared_with_excluded_runs(&self) -> Vec<&'a Dataset> {
         let left_out = Vec::from_iter(self.runs.0.values().filter(|run| run.defect().is_some()));
         if left_out.is_empty() {
             return Vec::new();
         }
-        let groups = self.runs.groups();
+        let groups = self.runs.representative_names();
         let usual = |dataset: &'a Dataset| groups.get(dataset).copied().unwrap_or(dataset);
         // The latest end of the excluded runs, by data set and by whether they write it.
         let mut ends: BTreeMap<(&Dataset, bool), UnixMillis> = BTreeMap::new();
@@ -98,11 +98,11 @@ impl<'a> UncertaintyCheck<'a> {
 }
 
 /// Returns the resources used by programs for which a step (a lock or access event) was lost.
-pub(crate) fn resources(steps: &BTreeSet<LineageEvent>) -> impl Iterator<Item = Dataset> {
+pub(crate) fn resources_with_lost_steps(steps: &BTreeSet<LineageEvent>) -> impl Iterator<Item = Dataset> {
     let lost = steps.iter().filter(|step| step.exclusion != Exclusion::None);
     let runs: BTreeSet<NameHash> = lost.map(|step| step.run.key).collect();
     steps.iter().filter(move |step| runs.contains(&step.run.key)).filter_map(|step| {
-        let Content::Step(_, name) = &step.content else { return None };
+        let EventContent::Step(_, name) = &step.content else { return None };
         Some(Dataset { namespace: step.run.namespace.clone(), name: name.clone() })
     })
 }

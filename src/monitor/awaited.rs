@@ -22,17 +22,17 @@ use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
 /// The resource attribute that marks a series key as a placeholder. It represents series that match the same
 /// selectors but may not have been received yet.
-const SIBLINGS: &str = "quorate.siblings";
+const UNSEEN_SIBLINGS_ATTRIBUTE: &str = "quorate.siblings";
 
 /// The longest tracked export interval, in windows. It equals the default of the `longest_hold` setting.
-const SLOW_WINDOWS: u64 = 9;
+const LONGEST_INTERVAL_WINDOWS: u64 = 9;
 
 /// The maximum number of metrics whose export intervals are persisted.
 const MAX_SAVED_INTERVALS: usize = 4_096;
 
 /// Returns the longest export interval that the monitor tracks.
 fn longest_interval(window: Millis) -> Millis {
-    window.times(SLOW_WINDOWS).max(Millis::from_secs(90))
+    window.times(LONGEST_INTERVAL_WINDOWS).max(Millis::from_secs(90))
 }
 
 /// The export timing and last value of a series, as of the newest closed window.
@@ -50,7 +50,7 @@ pub(crate) struct Cadence {
 
 impl Cadence {
     /// Returns the updated cadence after a window whose newest sample is at `time`.
-    pub(crate) fn after(
+    pub(crate) fn updated_with_sample(
         before: Option<Self>,
         time: UnixMillis,
         summary: &SeriesSummary,
@@ -73,7 +73,7 @@ impl Cadence {
         }
     }
 
-    fn shortest(&self) -> Option<Millis> {
+    fn shortest_interval(&self) -> Option<Millis> {
         self.gaps.into_iter().flatten().min()
     }
 
@@ -81,7 +81,7 @@ impl Cadence {
     /// `None` if no further sample is expected. Until the series' own export interval has been measured, a
     /// sample is expected for up to `limit`, because the series may export less often than the metric's other
     /// series.
-    fn awaited(
+    fn pending_entry(
         &self,
         kind: MetricKind,
         of_metric: Option<Millis>,
@@ -97,7 +97,7 @@ impl Cadence {
             return Some(PendingSeries::Unseen);
         }
         Some(match kind {
-            MetricKind::Gauge | MetricKind::Sum if self.shortest().or(of_metric) >= Some(age) => {
+            MetricKind::Gauge | MetricKind::Sum if self.shortest_interval().or(of_metric) >= Some(age) => {
                 PendingSeries::Level(self.value)
             }
             MetricKind::Gauge | MetricKind::Sum => PendingSeries::OverdueLevel(self.value),
@@ -213,7 +213,7 @@ impl ExportTracker {
 
     /// Returns the series that are still active but did not export in the window that has just closed.
     /// `is_pooled` returns whether a metric is summed over all sources.
-    pub(crate) fn awaited<'a>(
+    pub(crate) fn awaited_series<'a>(
         &mut self,
         entries: impl Iterator<Item = &'a SeriesEntry>,
         has_quota: impl Fn(&SourceId) -> bool,
@@ -227,7 +227,7 @@ impl ExportTracker {
         for (entry, cadence) in entries.filter_map(|entry| Some((entry, entry.cadence.as_deref()?))) {
             let metric = metrics.entry((&entry.key.source, &entry.key.name)).or_default();
             if cadence.time >= start {
-                metric.interval = metric.interval.max(cadence.shortest());
+                metric.interval = metric.interval.max(cadence.shortest_interval());
                 metric.sampled.push(&entry.key);
             } else {
                 metric.others.push((entry, cadence));
@@ -237,7 +237,7 @@ impl ExportTracker {
             // A series needs two exports to show its interval.
             let needed = longest_interval(length).times(2);
             inherited.retain(|source, _| end.since(self.newest_loss(source, has_quota(source))) < needed);
-            self.measured = Some(slow_intervals(inherited.clone(), &metrics, length));
+            self.measured = Some(merge_slow_intervals(inherited.clone(), &metrics, length));
             self.inherited = Some(inherited);
         }
         let sampled = metrics.iter().filter(|(_, metric)| !metric.sampled.is_empty());
@@ -247,7 +247,10 @@ impl ExportTracker {
         // any source.
         let widened_by = |(_, added, before): &(_, Arc<SeriesSelection>, Arc<SeriesSelection>)| {
             let known = metrics.values().flat_map(MetricSeries::keys);
-            known.filter(|key| added.names(key) && before.names(key)).map(|key| key.name.as_str()).collect()
+            known
+                .filter(|key| added.is_read_by_selector(key) && before.is_read_by_selector(key))
+                .map(|key| key.name.as_str())
+                .collect()
         };
         let widened: Vec<BTreeSet<&str>> = self.added.iter().map(widened_by).collect();
         for ((source, name), metric) in
@@ -257,9 +260,10 @@ impl ExportTracker {
             for (entry, cadence) in &metric.others {
                 // Overdue series count here too, because the lost data may have been their export.
                 let may_be_slow = cadence.time < lost;
-                interval = interval.max(cadence.shortest().or(may_be_slow.then(|| longest_interval(length))));
+                interval = interval
+                    .max(cadence.shortest_interval().or(may_be_slow.then(|| longest_interval(length))));
                 if let Some(state) =
-                    cadence.awaited(entry.kind, metric.interval, longest_interval(length), end)
+                    cadence.pending_entry(entry.kind, metric.interval, longest_interval(length), end)
                 {
                     awaited.insert(((*entry.key).clone(), entry.kind), SeriesSummary::Awaited(state));
                 }
@@ -276,12 +280,13 @@ impl ExportTracker {
             // than any known series. Only the values that it matches become lower bounds.
             for ((since, added, _), widened) in self.added.iter().zip(&widened) {
                 let is_wider = widened.contains(name);
-                let wait = if is_wider { longest_interval(length) } else { length.times(SLOW_WINDOWS) };
+                let wait =
+                    if is_wider { longest_interval(length) } else { length.times(LONGEST_INTERVAL_WINDOWS) };
                 let named = metric
                     .sampled
                     .iter()
-                    .filter(|key| is_within(*since, interval.max(wait)) && added.names(key));
-                awaited.extend(named.map(|key| lower_bound((*key).clone())));
+                    .filter(|key| is_within(*since, interval.max(wait)) && added.is_read_by_selector(key));
+                awaited.extend(named.map(|key| lower_bound_entry((*key).clone())));
             }
         }
         awaited
@@ -289,13 +294,13 @@ impl ExportTracker {
 }
 
 /// Returns the saved export intervals, each raised to the measured interval if that is longer.
-fn slow_intervals(
+fn merge_slow_intervals(
     mut intervals: ExportIntervals,
     metrics: &BTreeMap<(&SourceId, &str), MetricSeries<'_>>,
     window: Millis,
 ) -> ExportIntervals {
     let slow = metrics.iter().filter_map(|(key, metric)| {
-        let others = metric.others.iter().filter_map(|(_, cadence)| cadence.shortest());
+        let others = metric.others.iter().filter_map(|(_, cadence)| cadence.shortest_interval());
         others.chain(metric.interval).max().filter(|it| it.times(15) > window.times(16)).map(|it| (key, it))
     });
     let space = MAX_SAVED_INTERVALS.saturating_sub(intervals.values().map(BTreeMap::len).sum());
@@ -315,8 +320,8 @@ pub(crate) fn condense_by_metric(awaited: &SummariesByKind) -> SummariesByKind {
 }
 
 /// Returns the report entry that marks a series' value as a lower bound.
-pub(crate) fn lower_bound(key: SeriesKey) -> ((SeriesKey, MetricKind), SeriesSummary) {
-    unseen_entry(key, SIBLINGS)
+pub(crate) fn lower_bound_entry(key: SeriesKey) -> ((SeriesKey, MetricKind), SeriesSummary) {
+    unseen_entry(key, UNSEEN_SIBLINGS_ATTRIBUTE)
 }
 
 fn unseen_metric_entry(source: &SourceId, name: &str) -> ((SeriesKey, MetricKind), SeriesSummary) {

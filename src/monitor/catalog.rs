@@ -128,7 +128,7 @@ impl Catalog {
         self.sources.iter().filter_map(move |(id, source)| Some((id, source.metrics.get(name)?)))
     }
 
-    fn read_by(&self, indicator: &Indicator) -> Option<&CatalogMetric> {
+    fn find_metric_for(&self, indicator: &Indicator) -> Option<&CatalogMetric> {
         match &indicator.selector.source {
             Some(source) => self.sources.get(source)?.metrics.get(&indicator.selector.name),
             None => self.senders(&indicator.selector.name).map(|(_, metric)| metric).next(),
@@ -137,24 +137,26 @@ impl Catalog {
 
     /// Explains why an indicator has never had a value, based on what did arrive.
     #[must_use]
-    pub fn explain(&self, indicator: &Indicator) -> Arrival {
+    pub fn explain(&self, indicator: &Indicator) -> MissingValueDiagnosis {
         let (name, statistic) = (indicator.selector.name.escape_debug(), indicator.statistic.as_str());
-        let Some(metric) = self.read_by(indicator) else {
+        let Some(metric) = self.find_metric_for(indicator) else {
             return match (self.senders(&indicator.selector.name).next(), &indicator.selector.source) {
-                (Some((other, _)), Some(source)) => Arrival::Unusable(format!(
+                (Some((other, _)), Some(source)) => MissingValueDiagnosis::Unusable(format!(
                     "{name} arrives from source {other}, but the policy reads source {source}"
                 )),
-                (_, _) => Arrival::Nothing,
+                (_, _) => MissingValueDiagnosis::Nothing,
             };
         };
         let Some(kind) = metric.kind else {
             let is_clock = matches!(metric.refused, Some(RefusalReason::Late | RefusalReason::Future));
             let advice = if is_clock { "; check the sender's clock" } else { "" };
             let cause = metric.refused.map_or_else(String::new, |reason| format!(" as `{reason}`{advice}"));
-            return Arrival::Unusable(format!("{name} arrives, but its points are refused{cause}"));
+            return MissingValueDiagnosis::Unusable(format!(
+                "{name} arrives, but its points are refused{cause}"
+            ));
         };
         if !kind.statistics().contains(&indicator.statistic) {
-            return Arrival::Unusable(format!(
+            return MissingValueDiagnosis::Unusable(format!(
                 "{name} arrives as {}, which has no `{statistic}`",
                 kind.describe()
             ));
@@ -163,7 +165,7 @@ impl Catalog {
             && kind == MetricKind::Histogram
             && metric.bounds.is_empty()
         {
-            return Arrival::Unusable(format!(
+            return MissingValueDiagnosis::Unusable(format!(
                 "{name} arrives without buckets, so it has no `{statistic}`; enable histogram buckets \
                      in the exporter"
             ));
@@ -173,20 +175,22 @@ impl Catalog {
         } else {
             " with the attributes that the policy names"
         };
-        Arrival::Pending(format!("{name} arrives, but has had no `{statistic}` value{lacks} yet"))
+        MissingValueDiagnosis::Pending(format!(
+            "{name} arrives, but has had no `{statistic}` value{lacks} yet"
+        ))
     }
 
     /// Returns an explanation if a histogram's buckets are too coarse to show whether a policy's threshold is
     /// crossed.
     #[must_use]
-    pub fn undecidable(&self, policy: &Policy, rules: Rules) -> Option<String> {
-        undecidable(policy, rules, &self.read_by(&policy.indicator)?.bounds)
+    pub fn explain_undecidable_threshold(&self, policy: &Policy, rules: Rules) -> Option<String> {
+        explain_undecidable_threshold(policy, rules, &self.find_metric_for(&policy.indicator)?.bounds)
     }
 }
 
 /// The diagnosis for an indicator that has never had a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Arrival {
+pub enum MissingValueDiagnosis {
     /// No metric with that name has arrived.
     Nothing,
     /// The metric arrives in a form that the policy can read, but no matching series has a value yet.
@@ -198,7 +202,7 @@ pub enum Arrival {
 /// Explains why buckets with these bounds cannot show whether a quantile crosses a policy's threshold, and
 /// suggests the nearest bounds. Returns `None` if there is no such problem.
 #[must_use]
-pub fn undecidable(policy: &Policy, rules: Rules, bounds: &[f64]) -> Option<String> {
+pub fn explain_undecidable_threshold(policy: &Policy, rules: Rules, bounds: &[f64]) -> Option<String> {
     let Condition::Threshold { side, enter, leave, .. } = policy.condition else { return None };
     let Indicator { selector, statistic, .. } = &policy.indicator;
     let bounds: Vec<Quantity> = bounds.iter().filter_map(|bound| Quantity::from_f64(*bound).ok()).collect();

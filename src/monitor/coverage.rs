@@ -100,7 +100,7 @@ impl CoverageTracker {
 
     /// Copies the losses recorded for all sources without a dedicated quota to a source that now gets one,
     /// because those losses may have affected it.
-    pub(crate) fn split(&mut self, source: &SourceId) {
+    pub(crate) fn inherit_shared_losses(&mut self, source: &SourceId) {
         let shared = self.losses.get(&LossScope::Others).cloned().unwrap_or_default();
         for (loss, gaps) in shared {
             gaps.iter().for_each(|(from, to)| self.record(LossScope::Source(source.clone()), loss, from, to));
@@ -120,7 +120,7 @@ impl CoverageTracker {
         let (mut unseen, mut causes) = (UnseenSources::default(), BTreeMap::new());
         for (scope, losses) in &self.losses {
             for (loss, _) in losses.iter().filter(|(_, gaps)| gaps.overlaps(start, close)) {
-                let Some(mark) = loss.mark(self.rules) else { continue };
+                let Some(mark) = loss.report_marker(self.rules) else { continue };
                 match (scope, mark) {
                     (LossScope::All, _) => unseen.anything = true,
                     (LossScope::Source(source), LossMarker::Missed) if has_quota(source) => {
@@ -179,7 +179,7 @@ impl CoverageTracker {
     }
 
     /// Returns the source's data loss, if it lost samples in this closed window or repeatedly just before it.
-    pub(crate) fn incomplete(&self, source: &SourceId, window: WindowIndex) -> Option<IncompleteData> {
+    pub(crate) fn recent_data_loss(&self, source: &SourceId, window: WindowIndex) -> Option<IncompleteData> {
         let is_shown = |run: &&LossStreak| {
             // One late export can affect two windows. A relay that is back up counts as recovered, unless it
             // refuses every export.

@@ -23,7 +23,7 @@ const MAX_SENDERS: usize = 64;
 
 /// The number of progress records to keep, enough for about a minute of heartbeats. Each holds a time and the
 /// newest request body that was durable at that time.
-const MAX_MARKS: usize = 128;
+const MAX_PROGRESS_RECORDS: usize = 128;
 
 /// The sources that clients have sent through a relay, with the time of each source's last lost request.
 #[derive(Debug, Default)]
@@ -58,8 +58,8 @@ impl<S: Clone + Default + Ord> RelayedSources<S> {
     }
 
     /// Records that the relay received a batch from a sender.
-    pub fn note(&mut self, batch: &Batch, sender: &S, now: UnixMillis) {
-        for source in batch.source_runs() {
+    pub fn record_batch(&mut self, batch: &Batch, sender: &S, now: UnixMillis) {
+        for source in batch.sources_without_repeats() {
             if let Some(source) = self.touch_source(source, now)
                 && source.senders.len() < MAX_SENDERS
                 && !source.senders.contains(sender)
@@ -71,7 +71,7 @@ impl<S: Clone + Default + Ord> RelayedSources<S> {
 
     /// Records a lost request from a client that has previously sent the sources in `sent` and whose token
     /// allows the sources in `permitted`.
-    pub fn miss_sources(
+    pub fn record_loss_for_sources(
         &mut self,
         sent: &BTreeSet<SourceId>,
         permitted: Option<&BTreeSet<SourceId>>,
@@ -91,7 +91,7 @@ impl<S: Clone + Default + Ord> RelayedSources<S> {
 
     /// Records a lost request that can only have contained this source. It does not add the source to this
     /// relay's heartbeats, so replicas do not start to wait for this relay.
-    pub fn miss_source(&mut self, source: &SourceId, now: UnixMillis) {
+    pub fn record_loss_for_source(&mut self, source: &SourceId, now: UnixMillis) {
         match self.sources.get_mut(source) {
             Some(known) => known.missed_at = now,
             None => self.unlisted_missed_at = now,
@@ -99,7 +99,7 @@ impl<S: Clone + Default + Ord> RelayedSources<S> {
     }
 
     /// Records a lost request from this sender, or from an unknown sender if `sender` is `None`.
-    pub fn miss(&mut self, sender: Option<&S>, now: UnixMillis) {
+    pub fn record_loss_for_sender(&mut self, sender: Option<&S>, now: UnixMillis) {
         let Some(sender) = sender else {
             self.missed_at = now;
             return;
@@ -109,7 +109,7 @@ impl<S: Clone + Default + Ord> RelayedSources<S> {
     }
 
     /// Records how far the relay has read its Kafka topic. From then on, no heartbeat covers a later time.
-    pub const fn topic_read_until(&mut self, time: UnixMillis) {
+    pub const fn record_topic_position(&mut self, time: UnixMillis) {
         self.read_until = Some(time);
     }
 }
@@ -185,7 +185,7 @@ impl<S: Default + Ord> DeliveryTracker<S> {
         self.resumed_at = if was_suspended { at } else { self.resumed_at.min(at) };
         let complete = self.read_until.map_or(at, |until| until.min(at));
         self.marks.push_back((complete, durable));
-        if self.marks.len() > MAX_MARKS {
+        if self.marks.len() > MAX_PROGRESS_RECORDS {
             self.marks.pop_front();
         }
         self.senders.retain(|sender, _| progress.iter().any(|progress| progress.sender == *sender));

@@ -10,7 +10,7 @@ use std::{
 };
 
 use crate::{
-    awaited::{ExportTracker, condense_by_metric, lower_bound},
+    awaited::{ExportTracker, condense_by_metric, lower_bound_entry},
     capacity::ReportCapacity,
     catalog::Catalog,
     coverage::{CoverageTracker, LossScope},
@@ -78,7 +78,7 @@ impl MonitorParameters {
     /// Derives the monitor's configuration from the cluster's parameters. A sender's clock may be up to two
     /// windows fast, which is also the largest step that agreed time can take.
     #[must_use]
-    pub const fn of(rules: Rules, parameters: &Parameters) -> Self {
+    pub const fn from_cluster_parameters(rules: Rules, parameters: &Parameters) -> Self {
         Self {
             rules,
             window: parameters.window,
@@ -119,7 +119,7 @@ impl IngestOutcome {
     /// Returns whether every point was refused for an invalid metric name, source or attribute. The next
     /// request will then fail in the same way.
     #[must_use]
-    pub fn is_misnamed(&self) -> bool {
+    pub fn has_only_naming_errors(&self) -> bool {
         let is_name = |reason: &RefusalReason| {
             matches!(reason, RefusalReason::BadName | RefusalReason::BadSource | RefusalReason::BadAttribute)
         };
@@ -129,7 +129,7 @@ impl IngestOutcome {
     /// Describes the refused points, with a count and an example per reason. Returns `None` if all points
     /// were accepted.
     #[must_use]
-    pub fn refused_in_words(&self) -> Option<String> {
+    pub fn describe_refused_points(&self) -> Option<String> {
         let example = |reason: &RefusalReason| self.examples.get(reason).map(|example| example.text.as_str());
         (!self.rejected.is_empty()).then(|| describe_refusals(&self.rejected, example))
     }
@@ -172,7 +172,7 @@ pub struct UnseenSources {
 impl UnseenSources {
     /// Returns a value meaning that samples of any source may have been missed.
     #[must_use]
-    pub fn of_any() -> Self {
+    pub fn all_sources() -> Self {
         Self { anything: true, ..Self::default() }
     }
 
@@ -266,9 +266,9 @@ impl Monitor {
 
     /// Sets the sources that the current policies name. Each gets a dedicated partition, and its series have
     /// priority in reports. Under rules 1, all sources have equal priority.
-    pub fn name_sources(&mut self, sources: BTreeSet<SourceId>) {
+    pub fn set_named_sources(&mut self, sources: BTreeSet<SourceId>) {
         for source in &sources {
-            self.keep_share(source);
+            self.reserve_partition(source);
         }
         if self.parameters.rules.reports_put_named_sources_first() {
             self.priority_sources = sources;
@@ -288,12 +288,12 @@ impl Monitor {
 
     /// Creates a dedicated partition for a source whose name is trusted, not made up by a client. Returns
     /// whether the partition is new.
-    pub fn keep_share(&mut self, source: &SourceId) -> bool {
+    pub fn reserve_partition(&mut self, source: &SourceId) -> bool {
         let is_new = !self.dedicated.contains_key(source);
         if is_new {
             let share = self.others.split(self.parameters.share, source);
             self.dedicated.insert(source.clone(), share);
-            self.coverage.split(source);
+            self.coverage.inherit_shared_losses(source);
         }
         is_new
     }
@@ -336,7 +336,7 @@ impl Monitor {
                     self.refuse(Some(&source), reason, 1);
                     ingested.examples.entry(reason).or_insert_with(|| {
                         let off = describe_clock_offset(point.sample.time.to_millis(), reason, now);
-                        let text = reason.example(&name, source.as_str()) + &off;
+                        let text = reason.format_example(&name, source.as_str()) + &off;
                         RefusalExample { source: Some(source), text }
                     });
                 }
@@ -366,7 +366,7 @@ impl Monitor {
                         is_read && self.dedicated.contains_key(source),
                     );
                 }
-                if let Some(loss) = LossCause::of(*reason).filter(|_| is_read) {
+                if let Some(loss) = LossCause::from_refusal(*reason).filter(|_| is_read) {
                     self.note_undated_loss(source, loss, now, now);
                 }
             }
@@ -382,7 +382,7 @@ impl Monitor {
         reason: RefusalReason,
         now: UnixMillis,
     ) {
-        let is_read = self.selecting.names(key);
+        let is_read = self.selecting.is_read_by_selector(key);
         self.catalog.add_refusal(
             &key.source,
             &key.name,
@@ -390,7 +390,7 @@ impl Monitor {
             is_read && self.dedicated.contains_key(&key.source),
         );
 
-        match LossCause::of(reason).filter(|_| is_read) {
+        match LossCause::from_refusal(reason).filter(|_| is_read) {
             Some(loss @ (LossCause::Late | LossCause::Future)) => {
                 self.note_undated_loss(&key.source, loss, now, now);
             }
@@ -402,7 +402,8 @@ impl Monitor {
     /// Adds `points` to a source's count of accepted points.
     fn count_accepted(&mut self, source: &str, points: u64) {
         if points > 0 {
-            let has_series = self.dedicated.get(source).unwrap_or(&self.others).series_of(source) > 0;
+            let has_series =
+                self.dedicated.get(source).unwrap_or(&self.others).source_series_count(source) > 0;
             self.tally.accept(source, has_series, points);
         }
     }
@@ -435,7 +436,7 @@ impl Monitor {
         if window < self.oldest_open {
             return Err(RefusalReason::Late);
         }
-        if time > self.newest_taken(now) {
+        if time > self.latest_accepted_timestamp(now) {
             return Err(RefusalReason::Future);
         }
         if window.index() - self.oldest_open.index() >= MAX_OPEN_WINDOWS {
@@ -462,7 +463,7 @@ impl Monitor {
 
     /// Returns the latest sample timestamp that is accepted at `now`.
     #[must_use]
-    pub const fn newest_taken(&self, now: UnixMillis) -> UnixMillis {
+    pub const fn latest_accepted_timestamp(&self, now: UnixMillis) -> UnixMillis {
         now.plus(self.parameters.ahead)
     }
 
@@ -516,7 +517,7 @@ impl Monitor {
         // then either. The second half of a long grace period is exempt, to allow for slow relays.
         let age = HEARTBEAT_AGE.max(Millis::new(now.since(close).as_millis() / 2));
         let until = now.minus(age).clamp(close, close.plus(self.parameters.window));
-        for (source, relay) in origins.unconfirmed(start, until) {
+        for (source, relay) in origins.unconfirmed_sources(start, until) {
             self.note_loss(&source, LossCause::RelayUnconfirmed, start, start);
             if !origins.relay_seen_since(&source, &relay, until) {
                 self.coverage.blame_relay(source, relay);
@@ -529,14 +530,13 @@ impl Monitor {
         self.coverage.record(LossScope::All, LossCause::Overloaded, from, to);
     }
 
-    /// Records that samples of one source may have been lost to overload. If the source has no dedicated
-    /// partition, the loss applies to all such sources.
-    pub fn note_gap_of(&mut self, source: &SourceId, from: UnixMillis, to: UnixMillis) {
+    /// Records that samples of one source may have been lost to overload.
+    pub fn note_source_gap(&mut self, source: &SourceId, from: UnixMillis, to: UnixMillis) {
         self.note_loss(source, LossCause::Overloaded, from, to);
     }
 
     /// Records that samples of the sources without a dedicated partition may have been lost to overload.
-    pub fn note_gap_of_others(&mut self, from: UnixMillis, to: UnixMillis) {
+    pub fn note_shared_partition_gap(&mut self, from: UnixMillis, to: UnixMillis) {
         self.coverage.record(LossScope::Others, LossCause::Overloaded, from, to);
     }
 
@@ -553,10 +553,12 @@ impl Monitor {
             // A series that only another window selects has incomplete samples here, and they differ between
             // replicas.
             kinds.retain(|(key, _), _| selection.has(key));
-            heartbeats.extend(kinds.extract_if(.., |(key, _), _| is_heartbeat(key) && !selection.names(key)));
+            heartbeats.extend(
+                kinds.extract_if(.., |(key, _), _| is_heartbeat(key) && !selection.is_read_by_selector(key)),
+            );
             self.rounds.note_selection(selection, window, self.parameters.window);
             let entries = self.dedicated.values().chain([&self.others]).flat_map(SourcePartition::entries);
-            awaited = self.rounds.awaited(
+            awaited = self.rounds.awaited_series(
                 entries,
                 |source| self.dedicated.contains_key(source),
                 |name| selection.names_metric_of_any_source(name),
@@ -565,13 +567,22 @@ impl Monitor {
             );
             awaited.retain(|(key, _), summary| {
                 let is_metric = *summary == SeriesSummary::Awaited(PendingSeries::Unseen);
-                if is_metric { selection.names_metric(&key.source, &key.name) } else { selection.names(key) }
+                if is_metric {
+                    selection.names_metric(&key.source, &key.name)
+                } else {
+                    selection.is_read_by_selector(key)
+                }
             });
-            awaited.extend(lower_bounds.into_iter().filter(|key| selection.names(key)).map(lower_bound));
+            awaited.extend(
+                lower_bounds
+                    .into_iter()
+                    .filter(|key| selection.is_read_by_selector(key))
+                    .map(lower_bound_entry),
+            );
         }
-        if self.selecting.take_leftovers() {
+        if self.selecting.take_cleanup_flag() {
             for share in self.dedicated.values_mut().chain([&mut self.others]) {
-                share.drop_leftovers(&mut self.selecting);
+                share.drop_unselected_series(&mut self.selecting);
             }
         }
         let (summary, left_out) = self.summarize(window, kinds, awaited, heartbeats);
@@ -670,12 +681,16 @@ impl Monitor {
         for source in unseen.unheard.union(&unseen.sources).filter(is_read) {
             self.tally.track_source(source);
         }
-        let reached = self.quotas.reached();
+        let reached = self.quotas.sources_over_quota();
         for (source, counts) in &mut self.tally.by_source {
-            counts.unselected =
-                self.dedicated.get(source).unwrap_or(&self.others).unselected.series_of(source.as_str());
+            counts.unselected = self
+                .dedicated
+                .get(source)
+                .unwrap_or(&self.others)
+                .unselected
+                .source_series_count(source.as_str());
             counts.over_quota = reached.get(source).copied();
-            counts.incomplete = self.coverage.incomplete(source, window);
+            counts.incomplete = self.coverage.recent_data_loss(source, window);
             counts.unheard = self.coverage.waited_for_relay(source, window);
         }
     }
@@ -707,7 +722,7 @@ impl Monitor {
         self.oldest_open = window.next();
         let (own, others) = (&self.dedicated, &self.others);
         self.tally.update_series_counts(
-            |source| own.get(source).unwrap_or(others).series_of(source.as_str()),
+            |source| own.get(source).unwrap_or(others).source_series_count(source.as_str()),
             |source| own.contains_key(source),
         );
         Ok(kinds.into_iter().collect())
@@ -746,7 +761,7 @@ impl Monitor {
     /// Returns the sources that recently reached a quota.
     #[must_use]
     pub fn over_quota(&self) -> OverQuotas {
-        self.quotas.reached()
+        self.quotas.sources_over_quota()
     }
 
     /// Returns the series received in the last hour that no policy or target selects.
@@ -781,4 +796,61 @@ fn count_kind_conflicts(kinds: &SummariesByKind) -> BTreeMap<SourceId, usize> {
         *counts.entry(key.source.clone()).or_default() += 1;
     }
     counts
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl MonitorParameters {
+    #[must_use]
+    pub const fn of(rules: Rules, parameters: &Parameters) -> Self {
+        Self::from_cluster_parameters(rules, parameters)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl IngestOutcome {
+    #[must_use]
+    pub fn is_misnamed(&self) -> bool {
+        self.has_only_naming_errors()
+    }
+
+    #[must_use]
+    pub fn refused_in_words(&self) -> Option<String> {
+        self.describe_refused_points()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl UnseenSources {
+    #[must_use]
+    pub fn of_any() -> Self {
+        Self::all_sources()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Monitor {
+    pub fn name_sources(&mut self, sources: BTreeSet<SourceId>) {
+        self.set_named_sources(sources);
+    }
+
+    pub fn keep_share(&mut self, source: &SourceId) -> bool {
+        self.reserve_partition(source)
+    }
+
+    #[must_use]
+    pub const fn newest_taken(&self, now: UnixMillis) -> UnixMillis {
+        self.latest_accepted_timestamp(now)
+    }
+
+    pub fn note_gap_of(&mut self, source: &SourceId, from: UnixMillis, to: UnixMillis) {
+        self.note_source_gap(source, from, to);
+    }
+
+    pub fn note_gap_of_others(&mut self, from: UnixMillis, to: UnixMillis) {
+        self.note_shared_partition_gap(from, to);
+    }
 }

@@ -43,7 +43,7 @@ mod windows;
 #[cfg(test)]
 mod tests;
 
-pub use catalog::{Arrival, Catalog, undecidable};
+pub use catalog::{Catalog, MissingValueDiagnosis, explain_undecidable_threshold};
 pub use coverage::IncompleteData;
 pub use intake::{
     AlreadyClosed, IngestOutcome, MAX_SUMMARY_BYTES, Monitor, MonitorParameters, SAMPLES_PER_STREAM,
@@ -58,7 +58,8 @@ pub use point::{
 pub use quota::{OverQuota, OverQuotas};
 pub use reason::RefusalReason;
 pub use series::{
-    MAX_IDENTITY_BYTES, MAX_SERIES_PER_SOURCE, MAX_SOURCES, PROCESS_ATTRIBUTES, SERIES_IDLE, names_a_process,
+    MAX_IDENTITY_BYTES, MAX_SERIES_PER_SOURCE, MAX_SOURCES, PROCESS_ATTRIBUTES, SERIES_IDLE,
+    is_process_attribute,
 };
 pub use streams::MAX_STREAMS;
 pub use tally::{IngestTally, SourceCounts};

@@ -51,7 +51,7 @@ pub(crate) enum LossMarker {
 impl LossCause {
     /// Returns the loss that a refused point causes, or `None` if no policy could have read the point.
     #[must_use]
-    pub const fn of(reason: RefusalReason) -> Option<Self> {
+    pub const fn from_refusal(reason: RefusalReason) -> Option<Self> {
         match reason {
             RefusalReason::BadName | RefusalReason::BadSource => None,
             RefusalReason::Late => Some(Self::Late),
@@ -79,7 +79,7 @@ impl LossCause {
 
     /// Returns how a report declares this loss. Rules 1 can only invalidate a whole report, so they leave
     /// most losses undeclared.
-    pub(crate) fn mark(self, rules: Rules) -> Option<LossMarker> {
+    pub(crate) fn report_marker(self, rules: Rules) -> Option<LossMarker> {
         match self {
             Self::NotListening | Self::Overloaded => Some(LossMarker::Missed),
             Self::MemoryQuota => rules.counts_overflow_as_missed().then_some(LossMarker::Missed),
@@ -112,7 +112,7 @@ impl LossCause {
 
     /// Returns a human-readable description of the cause and how to fix it.
     #[must_use]
-    pub const fn advice(self) -> &'static str {
+    pub const fn description_and_remedy(self) -> &'static str {
         match self {
             Self::NotListening => "this replica has just started, or was suspended",
             Self::NoBaseline => "a counter has only one sample so far, so its increase is not known yet",
@@ -127,8 +127,10 @@ impl LossCause {
             }
             Self::RefusedBody => "the source's requests are refused or unreadable; see the exporter's log",
             Self::TwoTypes => "a series arrives with two metric types; rename one of the two metrics",
-            Self::ReportFull => "the source's series do not fit into the report; select fewer series or raise \
-                 `series_limit`",
+            Self::ReportFull => {
+                "the source's series do not fit into the report; select fewer series or raise \
+                 `series_limit`"
+            }
             Self::SeriesQuota => "the source has more series than its quota allows; select fewer series",
             Self::MemoryQuota => "the source sends more samples than its quota allows; export less often",
             Self::Overloaded => "this replica cannot keep up with the source's requests",

@@ -119,7 +119,7 @@ impl Origins {
 
     /// Returns the state to use when the saved state cannot be read. See [`Self::expect`].
     #[must_use]
-    pub fn damaged() -> Self {
+    pub fn after_corruption() -> Self {
         Self { is_damaged: true, ..Self::default() }
     }
 
@@ -174,7 +174,7 @@ impl Origins {
 
     /// Registers a source that a policy names. If the saved state was corrupt, the source stays unconfirmed
     /// until its data arrives.
-    pub fn expect(&mut self, source: &SourceId) {
+    pub fn register_named_source(&mut self, source: &SourceId) {
         if self.is_damaged && !self.routes.contains_key(source) {
             self.routes.insert(source.clone(), [(UNKNOWN_RELAY.to_owned(), Route::default())].into());
             self.is_unsaved = true;
@@ -227,7 +227,7 @@ impl Origins {
     /// Returns the sources that an unreadable request may contain. These are the sources that its token
     /// lists. If there is no such list, they are the sources that its client sent earlier.
     #[must_use]
-    pub fn suspects(
+    pub fn possible_sources(
         &self,
         client: &RequestOrigin,
         permitted: Option<&BTreeSet<SourceId>>,
@@ -295,7 +295,7 @@ impl Origins {
     /// Returns the period for which all relays of a source have confirmed delivery, or `None` if it has no
     /// relay.
     #[must_use]
-    pub fn delivered(&self, source: &SourceId) -> Option<(UnixMillis, UnixMillis)> {
+    pub fn confirmed_period(&self, source: &SourceId) -> Option<(UnixMillis, UnixMillis)> {
         let relays = self.routes.get(source)?.iter().filter(|(name, _)| *name != DIRECT);
         relays.map(|(_, route)| route.confirmed).reduce(|all, one| (all.0.max(one.0), all.1.min(one.1)))
     }
@@ -307,7 +307,11 @@ impl Origins {
 
     /// Returns the sources whose delivery from `start` to `close` is unconfirmed, each with a relay that has
     /// not confirmed it.
-    pub fn unconfirmed(&mut self, start: UnixMillis, close: UnixMillis) -> BTreeMap<SourceId, String> {
+    pub fn unconfirmed_sources(
+        &mut self,
+        start: UnixMillis,
+        close: UnixMillis,
+    ) -> BTreeMap<SourceId, String> {
         let mut unconfirmed = BTreeMap::new();
         for (source, routes) in &mut self.routes {
             let is_confirmed = |route: &Route| route.confirmed.0 <= start && route.confirmed.1 >= close;

@@ -98,9 +98,12 @@ impl SourcePartition {
             return Ok(Some(series));
         }
         let key = point.series_key();
-        let is_wanted = selecting.wants(&key);
+        let is_wanted = selecting.should_store(&key);
         on_new_series(&key, is_wanted);
-        let is_surplus = || self.index.heartbeats_of(source) >= MAX_HEARTBEATS && !selecting.names(&key);
+        let is_surplus = || {
+            self.index.heartbeat_series_count(source) >= MAX_HEARTBEATS
+                && !selecting.is_read_by_selector(&key)
+        };
         if !is_wanted || is_surplus() {
             let series =
                 UnselectedSeries::new(point.identity, point.sample.kind, point.sample.time.to_millis());
@@ -115,8 +118,8 @@ impl SourcePartition {
     }
 
     /// Drops the series that are no longer selected, which frees their samples and their quota.
-    pub(crate) fn drop_leftovers(&mut self, selecting: &mut SelectionTracker) {
-        let leftovers = self.index.ids_where(|entry| !selecting.wants(&entry.key));
+    pub(crate) fn drop_unselected_series(&mut self, selecting: &mut SelectionTracker) {
+        let leftovers = self.index.ids_where(|entry| !selecting.should_store(&entry.key));
         self.windows.drop_series(&leftovers).into_iter().for_each(|window| selecting.pin_window(window));
         for series in leftovers {
             if let Some(SeriesEntry { key, kind, identity, fingerprint, last_sample, .. }) =
@@ -207,8 +210,8 @@ impl SourcePartition {
     }
 
     /// Returns the number of series that a source has, selected or not.
-    pub(crate) fn series_of(&self, source: &str) -> usize {
-        self.index.series_of(source) + self.unselected.series_of(source)
+    pub(crate) fn source_series_count(&self, source: &str) -> usize {
+        self.index.source_series_count(source) + self.unselected.source_series_count(source)
     }
 
     /// Returns the number of series, selected or not.

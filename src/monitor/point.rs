@@ -139,10 +139,12 @@ impl Amount {
     /// Returns the increase of each component since `earlier`, or zero for a component that decreased. The
     /// result has no buckets if the count decreased, or if `earlier` had observations but no buckets.
     #[must_use]
-    pub fn risen_since(&self, earlier: &Self) -> Self {
+    pub fn increase_since(&self, earlier: &Self) -> Self {
         let rise = |now: Quantity, then: Quantity| now.minus(then).max(Quantity::ZERO);
         let buckets = match (&self.buckets, &earlier.buckets) {
-            (Some(now), Some(then)) if self.value >= earlier.value => Some(Arc::new(now.risen_since(then))),
+            (Some(now), Some(then)) if self.value >= earlier.value => {
+                Some(Arc::new(now.increase_since(then)))
+            }
             (Some(now), None) if earlier.value == Quantity::ZERO => Some(Arc::clone(now)),
             (Some(_) | None, Some(_) | None) => None,
         };
@@ -153,7 +155,7 @@ impl Amount {
     pub(crate) fn for_rules(&self, rules: Rules) -> Self {
         let buckets = match &self.buckets {
             Some(buckets) if buckets.is_exact() && !rules.quantiles_are_intervals() => {
-                Some(buckets.rounded()).filter(|rounded| !rounded.is_empty()).map(Arc::new)
+                Some(buckets.round_to_exponential()).filter(|rounded| !rounded.is_empty()).map(Arc::new)
             }
             buckets => buckets.clone(),
         };
@@ -323,7 +325,7 @@ impl Batch {
 
     /// Returns the current position, for a later rollback.
     #[doc(hidden)]
-    pub const fn mark(&self) -> BatchSavepoint {
+    pub const fn savepoint(&self) -> BatchSavepoint {
         BatchSavepoint {
             entries: self.entries.len(),
             identities: self.identities.len(),
@@ -386,7 +388,7 @@ impl Batch {
         points: u64,
         text: impl FnOnce() -> String,
     ) {
-        if LossCause::of(reason).is_some() {
+        if LossCause::from_refusal(reason).is_some() {
             self.record_loss(source, metric.unwrap_or(ANY_METRIC), reason);
         }
         *self.refused.entry(reason).or_default() += points;
@@ -455,7 +457,7 @@ impl Batch {
     }
 
     /// Returns the sources of the points and events, without consecutive duplicates.
-    pub fn source_runs(&self) -> impl Iterator<Item = &str> {
+    pub fn sources_without_repeats(&self) -> impl Iterator<Item = &str> {
         let mut last = "";
         let firsts = self.points().filter_map(move |point| {
             (!point.has_source(last)).then(|| {
@@ -483,8 +485,8 @@ impl Batch {
     /// Returns the first source that is not in `than`. Refused points are included, because they record a
     /// loss for their source.
     #[must_use]
-    pub fn other_source(&self, than: &BTreeSet<SourceId>) -> Option<&str> {
-        self.source_runs()
+    pub fn first_source_not_in(&self, than: &BTreeSet<SourceId>) -> Option<&str> {
+        self.sources_without_repeats()
             .chain(self.lost.keys().map(SourceId::as_str))
             .find(|source| !than.contains(*source))
     }
@@ -550,6 +552,24 @@ impl Batch {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Amount {
+    #[must_use]
+    pub fn risen_since(&self, earlier: &Self) -> Self {
+        self.increase_since(earlier)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Batch {
+    #[must_use]
+    pub fn other_source(&self, than: &BTreeSet<SourceId>) -> Option<&str> {
+        self.first_source_not_in(than)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{Batch, MetricKind, MetricSample, SampleValue, UnixNanos};
@@ -566,7 +586,7 @@ mod tests {
             measure: level,
         };
         batch.push_encoded(b"kept", sample.clone(), false);
-        let (before, used) = (batch.mark(), batch.used_bytes());
+        let (before, used) = (batch.savepoint(), batch.used_bytes());
         batch.push_encoded(&[7; 1_000], sample, false);
         assert!(batch.used_bytes() > used + 1_000);
         batch.roll_back(before);

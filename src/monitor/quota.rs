@@ -44,8 +44,10 @@ impl fmt::Display for OverQuota {
             (self.left_out, "series did not fit into the report".to_owned()),
             (
                 self.forgotten,
-                format!("cumulative streams were evicted because they exceeded the limit of {MAX_STREAMS} per \
-                     source"),
+                format!(
+                    "cumulative streams were evicted because they exceeded the limit of {MAX_STREAMS} per \
+                     source"
+                ),
             ),
         ];
         let losses: Vec<_> = losses
@@ -72,7 +74,7 @@ impl Batch {
         if all.is_empty() {
             return OverQuotas::new();
         }
-        let own = self.source_runs().filter_map(|source| all.get_key_value(source));
+        let own = self.sources_without_repeats().filter_map(|source| all.get_key_value(source));
         own.map(|(source, over)| (source.clone(), *over)).collect()
     }
 }
@@ -111,7 +113,7 @@ impl Quotas {
         self.reached.retain(|_, (_, at)| close.since(*at) < REPORT_DURATION);
     }
 
-    pub(crate) fn reached(&self) -> OverQuotas {
+    pub(crate) fn sources_over_quota(&self) -> OverQuotas {
         self.reached.iter().map(|(source, (over, _))| (source.clone(), *over)).collect()
     }
 }

@@ -69,7 +69,7 @@ impl RefusalReason {
 
     /// Formats the violated rule for a given metric and source.
     #[must_use]
-    pub fn example(self, metric: &str, source: &str) -> String {
+    pub fn format_example(self, metric: &str, source: &str) -> String {
         let rule = self.get_documentation().unwrap_or_default().trim_end_matches('.');
         let (first, rest) = rule.split_at(1);
         format!("{metric} of {source:?}: {}{rest}", first.to_ascii_lowercase())
@@ -91,5 +91,14 @@ pub(crate) fn describe_refusals<'a>(
 impl fmt::Display for RefusalReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl RefusalReason {
+    #[must_use]
+    pub fn example(self, metric: &str, source: &str) -> String {
+        self.format_example(metric, source)
     }
 }

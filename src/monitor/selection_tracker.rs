@@ -46,29 +46,31 @@ impl SelectionTracker {
         self.pinned.values().filter(|selection| !self.is_current(selection))
     }
 
-    pub(crate) fn wants(&self, key: &SeriesKey) -> bool {
-        self.any(|selection| selection.has(key))
+    pub(crate) fn should_store(&self, key: &SeriesKey) -> bool {
+        self.any_selection_matches(|selection| selection.has(key))
     }
 
-    fn any(&self, holds: impl Fn(&SeriesSelection) -> bool) -> bool {
+    fn any_selection_matches(&self, holds: impl Fn(&SeriesSelection) -> bool) -> bool {
         self.current.as_deref().is_none_or(&holds)
             || self.older_selections().any(|selection| holds(selection))
     }
 
     /// Returns whether a policy or target reads this series in some open window.
-    pub(crate) fn names(&self, key: &SeriesKey) -> bool {
-        self.any(|selection| selection.names(key))
+    pub(crate) fn is_read_by_selector(&self, key: &SeriesKey) -> bool {
+        self.any_selection_matches(|selection| selection.is_read_by_selector(key))
     }
 
     /// Returns whether a policy or target reads this metric in some open window.
     pub(crate) fn names_metric(&self, source: &SourceId, name: &str) -> bool {
-        self.any(|selection| selection.names_metric(source, name))
+        self.any_selection_matches(|selection| selection.names_metric(source, name))
     }
 
     /// Returns whether a policy or target names no source, and so reads all of them.
     pub(crate) fn reads_any_source(&self) -> bool {
         // Selectors without a source sort first.
-        self.any(|selection| selection.selectors().first().is_some_and(|selector| selector.source.is_none()))
+        self.any_selection_matches(|selection| {
+            selection.selectors().first().is_some_and(|selector| selector.source.is_none())
+        })
     }
 
     /// Records that samples of this window were skipped, which pins the window to the current selection.
@@ -91,7 +93,7 @@ impl SelectionTracker {
 
     /// Returns whether the caller must now drop series that are no longer selected. Later calls keep
     /// returning `true` while an open window still uses an older selection.
-    pub(crate) fn take_leftovers(&mut self) -> bool {
+    pub(crate) fn take_cleanup_flag(&mut self) -> bool {
         let will_have_more = self.older_selections().next().is_some();
         std::mem::replace(&mut self.has_leftovers, will_have_more)
     }

@@ -1,8 +1,8 @@
 //! The series index: the identity of each series, and the limits on how many series a source may have.
 //!
 //! A series is identified by the canonical bytes of its [`SeriesKey`] and by its kind. Attributes that
-//! identify a process or a run are excluded ([`names_a_process`]). Otherwise an engine that starts a process
-//! per task would create a new series per task.
+//! identify a process or a run are excluded ([`is_process_attribute`]). Otherwise an engine that starts a
+//! process per task would create a new series per task.
 //!
 //! Invariant: two live entries never have the same identity and kind.
 
@@ -56,7 +56,7 @@ pub const PROCESS_ATTRIBUTES: [&str; 14] = [
 
 /// Returns whether a resource attribute identifies a process, a container or a run.
 #[must_use]
-pub fn names_a_process(attribute: &str) -> bool {
+pub fn is_process_attribute(attribute: &str) -> bool {
     PROCESS_ATTRIBUTES
         .iter()
         .any(|name| if name.ends_with('.') { attribute.starts_with(name) } else { attribute == *name })
@@ -230,18 +230,19 @@ impl SeriesIndex {
         window: Millis,
     ) {
         if let Some(entry) = self.entries.get_mut(id.0 as usize).and_then(Option::as_mut) {
-            let cadence = Cadence::after(entry.cadence.as_deref().copied(), time, summary, window);
+            let cadence =
+                Cadence::updated_with_sample(entry.cadence.as_deref().copied(), time, summary, window);
             **entry.cadence.get_or_insert_with(|| Box::new(cadence)) = cadence;
         }
     }
 
     /// Returns the number of series that a source has.
-    pub(crate) fn series_of(&self, source: &str) -> usize {
+    pub(crate) fn source_series_count(&self, source: &str) -> usize {
         self.sources.get(source).map_or(0, |source| source.series)
     }
 
     /// Returns the number of a source's series whose metric name ends in `heartbeat`.
-    pub(crate) fn heartbeats_of(&self, source: &str) -> usize {
+    pub(crate) fn heartbeat_series_count(&self, source: &str) -> usize {
         self.sources.get(source).map_or(0, |source| source.heartbeats)
     }
 

@@ -142,7 +142,7 @@ impl Streams {
                 })
             });
             let rise = match fall {
-                None => Some(amount.risen_since(&position.last)),
+                None => Some(amount.increase_since(&position.last)),
                 Some(CounterDrop::Reset) => Some(amount.clone()),
                 Some(CounterDrop::OutOfOrder) => continue,
                 Some(CounterDrop::Unclear) => None,

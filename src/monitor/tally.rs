@@ -51,7 +51,7 @@ impl SourceCounts {
 
     /// Describes the refused points, with a count and an example per reason.
     #[must_use]
-    pub fn refused_in_words(&self) -> String {
+    pub fn describe_refused_points(&self) -> String {
         describe_refusals(&self.refused, |reason| self.examples.get(reason).map(String::as_str))
     }
 }
@@ -150,5 +150,14 @@ impl IngestTally {
             }
             stays
         });
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl SourceCounts {
+    #[must_use]
+    pub fn refused_in_words(&self) -> String {
+        self.describe_refused_points()
     }
 }

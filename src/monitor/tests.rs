@@ -55,7 +55,7 @@ fn cumulative(start: UnixNanos, time_ms: u64, value: i64) -> MetricSample {
     MetricSample { kind: MetricKind::RisingSum, start, time: at(time_ms), measure }
 }
 
-fn level(time_ms: u64, value: i64) -> MetricSample {
+fn gauge_sample(time_ms: u64, value: i64) -> MetricSample {
     let measure = SampleValue::Level(Quantity::from_i64(value));
     MetricSample { kind: MetricKind::Gauge, start: UnixNanos::ZERO, time: at(time_ms), measure }
 }
@@ -71,14 +71,14 @@ fn window(offset: u64) -> WindowIndex {
 }
 
 /// Ingests the samples at a time when none is too far in the future, then closes `windows` windows.
-fn closed(samples: &[(&str, MetricSample)], windows: u64) -> Vec<WindowResult> {
+fn ingest_and_close(samples: &[(&str, MetricSample)], windows: u64) -> Vec<WindowResult> {
     let mut monitor = Monitor::new(parameters(), STARTED_AT);
     monitor.ingest(&batch(samples), STARTED_AT.plus(WINDOW.times(8)));
     (0..windows).map(|offset| monitor.close(window(offset)).expect("windows close in order")).collect()
 }
 
 fn increases(samples: &[(&str, MetricSample)], windows: u64) -> Vec<Option<i64>> {
-    closed(samples, windows).iter().map(increase_of).collect()
+    ingest_and_close(samples, windows).iter().map(increase_of).collect()
 }
 
 /// Returns the increase of the series `m`. A lower bound of zero is treated as unknown.
@@ -175,8 +175,9 @@ fn resends_count_once() {
     let deltas = [("m", delta(at(0), 1_000, 4)), ("m", delta(at(1_000), 2_000, 5))];
     assert_eq!(increases(&[deltas.clone(), deltas].concat(), 1), [Some(9)]);
 
-    let levels = [("m", level(1_000, 4)), ("m", level(2_000, 2)), ("m", level(1_000, 4))];
-    let summary = &closed(&levels, 1)[0].summary;
+    let levels =
+        [("m", gauge_sample(1_000, 4)), ("m", gauge_sample(2_000, 2)), ("m", gauge_sample(1_000, 4))];
+    let summary = &ingest_and_close(&levels, 1)[0].summary;
     let [last, min, sum, max] = [2, 2, 6, 4].map(Quantity::from_i64);
     let expected = SeriesSummary::Level { last, min, max, sum, samples: 2 };
     assert_eq!(summary.series.get(&series("m")), Some(&expected));
@@ -194,7 +195,7 @@ fn late_and_future_samples_are_refused_and_counted() {
         (31_001, Some(RefusalReason::Future)),
     ];
     for (time_ms, reason) in table {
-        let ingested = monitor.ingest(&batch(&[("m", level(time_ms, 1))]), now);
+        let ingested = monitor.ingest(&batch(&[("m", gauge_sample(time_ms, 1))]), now);
         assert_eq!(ingested.rejected.keys().next().copied(), reason, "{time_ms}");
         assert_eq!(ingested.accepted, u64::from(reason.is_none()), "{time_ms}");
     }
@@ -215,11 +216,11 @@ fn a_series_over_the_quota_is_refused_and_the_others_are_accepted() {
     let mut monitor = Monitor::new(parameters(), STARTED_AT);
     let mut many = Batch::default();
     for n in 0..=super::MAX_SERIES_PER_SOURCE {
-        many.push(&series(&format!("m{n}")), level(1_000, 1));
+        many.push(&series(&format!("m{n}")), gauge_sample(1_000, 1));
     }
     let ingested = monitor.ingest(&many, STARTED_AT);
     assert_eq!(ingested.rejected, BTreeMap::from([(RefusalReason::TooManySeries, 1)]));
-    assert_eq!(monitor.ingest(&batch(&[("m1", level(2_000, 2))]), STARTED_AT).accepted, 1);
+    assert_eq!(monitor.ingest(&batch(&[("m1", gauge_sample(2_000, 2))]), STARTED_AT).accepted, 1);
 }
 
 #[test]
@@ -228,7 +229,7 @@ fn a_summary_always_fits_into_a_consensus_command() {
     let mut many = Batch::default();
     for n in 0..5_000 {
         let name = format!("{n}{}", "m".repeat(1_000));
-        many.push(&series(&name), level(1_000, 1));
+        many.push(&series(&name), gauge_sample(1_000, 1));
     }
     assert_eq!(monitor.ingest(&many, STARTED_AT).accepted, 5_000);
     let closed = monitor.close(window(0)).expect("the window is open");
@@ -276,26 +277,26 @@ fn streams_of_finished_tasks_are_evicted_after_an_hour_and_not_counted_again() {
 
 #[test]
 fn a_series_with_two_kinds_has_one_reported_and_one_counted_as_omitted() {
-    let samples = [("m", cumulative(at(0), 1_000, 3)), ("m", level(2_000, 8))];
+    let samples = [("m", cumulative(at(0), 1_000, 3)), ("m", gauge_sample(2_000, 8))];
     for order in [[0, 1], [1, 0]] {
-        let closed = &closed(&order.map(|index: usize| samples[index].clone()), 1)[0];
+        let closed = &ingest_and_close(&order.map(|index: usize| samples[index].clone()), 1)[0];
         assert_eq!(closed.left_out, 1, "the omitted series is counted");
         assert!(matches!(closed.summary.series.get(&series("m")), Some(SeriesSummary::Level { .. })));
     }
 }
 
-fn ended(time_ms: u64) -> MetricSample {
-    MetricSample { measure: SampleValue::Ended, ..level(time_ms, 0) }
+fn end_marker(time_ms: u64) -> MetricSample {
+    MetricSample { measure: SampleValue::Ended, ..gauge_sample(time_ms, 0) }
 }
 
 #[test]
 fn an_ended_gauge_has_no_value_and_is_evicted_unless_it_resumes() {
     let table: [(&[MetricSample], bool); 5] = [
-        (&[level(1_000, 4)], true),
-        (&[level(1_000, 4), ended(2_000)], false),
-        (&[ended(2_000), level(1_000, 4)], false),
-        (&[level(1_000, 4), ended(2_000), level(3_000, 5)], true),
-        (&[ended(2_000)], false),
+        (&[gauge_sample(1_000, 4)], true),
+        (&[gauge_sample(1_000, 4), end_marker(2_000)], false),
+        (&[end_marker(2_000), gauge_sample(1_000, 4)], false),
+        (&[gauge_sample(1_000, 4), end_marker(2_000), gauge_sample(3_000, 5)], true),
+        (&[end_marker(2_000)], false),
     ];
     for (samples, lives) in table {
         let mut monitor = Monitor::new(parameters(), STARTED_AT);
@@ -308,13 +309,14 @@ fn an_ended_gauge_has_no_value_and_is_evicted_unless_it_resumes() {
     }
     // A gauge that resumes in the next window stays in the index.
     let mut monitor = Monitor::new(parameters(), STARTED_AT);
-    monitor.ingest(&batch(&[("m", ended(2_000)), ("m", level(12_000, 5))]), STARTED_AT);
+    monitor.ingest(&batch(&[("m", end_marker(2_000)), ("m", gauge_sample(12_000, 5))]), STARTED_AT);
     assert_eq!(monitor.close(window(0)).expect("the window is open").summary.series.len(), 0);
     assert_eq!(monitor.close(window(1)).expect("the window is open").summary.series.len(), 1);
 }
 
 fn histogram(time_ms: u64, scale: i64, offset: i64, counts: &[u64]) -> MetricSample {
-    let buckets = Buckets::of_counts(scale, 0, (0, &[]), (offset, counts)).expect("the buckets are valid");
+    let buckets = Buckets::from_exponential_counts(scale, 0, (0, &[]), (offset, counts))
+        .expect("the buckets are valid");
     let amount = amount(counts.iter().sum::<u64>().try_into().expect("a small number"));
     let amount = Amount { buckets: Some(Arc::new(buckets)), ..amount };
     MetricSample { kind: MetricKind::ExponentialHistogram, ..cumulative(at(0), time_ms, 0) }.with(amount)
@@ -335,7 +337,7 @@ fn a_downscaled_histogram_reports_only_the_new_observations_in_the_right_buckets
         ("m", histogram(5_000, 2, 8, &[1, 0, 0, 1])),
         ("m", histogram(15_000, 0, 2, &[2, 0, 0, 0, 0, 0, 0, 1])),
     ];
-    let quantiles = closed(&samples, 2).into_iter().map(|closed| {
+    let quantiles = ingest_and_close(&samples, 2).into_iter().map(|closed| {
         let Some(SeriesSummary::Distribution { count, buckets, .. }) =
             closed.summary.series.get(&series("m"))
         else {
@@ -376,7 +378,7 @@ fn any_samples() -> impl Strategy<Value = Vec<(&'static str, MetricSample)>> {
 }
 
 /// Ingests all batches, then closes five windows in order.
-fn closed_in_batches(batches: &[Vec<(&str, MetricSample)>], limit: usize) -> Vec<WindowResult> {
+fn ingest_batches_and_close(batches: &[Vec<(&str, MetricSample)>], limit: usize) -> Vec<WindowResult> {
     let parameters = MonitorParameters { samples_per_stream: limit, ..parameters() };
     let mut monitor = Monitor::new(parameters, STARTED_AT);
     for samples in batches {
@@ -401,7 +403,7 @@ proptest! {
         let bytes = |closed: &[WindowResult]| -> Vec<Vec<u8>> {
             closed.iter().map(|closed| borsh::to_vec(&closed.summary).expect("writing to memory does not fail")).collect()
         };
-        let (once, twice) = (closed_in_batches(&[in_order], limit), closed_in_batches(&batches, limit));
+        let (once, twice) = (ingest_batches_and_close(&[in_order], limit), ingest_batches_and_close(&batches, limit));
         prop_assert_eq!(bytes(&once), bytes(&twice));
     }
 
@@ -417,7 +419,7 @@ proptest! {
             value += rise;
             samples.push(("m", cumulative(at(0), time_ms, value)));
         }
-        let total: Quantity = closed_in_batches(&[samples], limit)
+        let total: Quantity = ingest_batches_and_close(&[samples], limit)
             .iter()
             .filter_map(|closed| closed.summary.series.get(&series("m")))
             .map(|summary| match summary {

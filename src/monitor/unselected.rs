@@ -153,7 +153,7 @@ impl UnselectedList {
         self.listed.retain(|_, listed| !listed.is_empty());
     }
 
-    pub(crate) fn series_of(&self, source: &str) -> usize {
+    pub(crate) fn source_series_count(&self, source: &str) -> usize {
         self.listed.get(source).map_or(0, BTreeMap::len)
     }
 

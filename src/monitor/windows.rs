@@ -233,7 +233,7 @@ impl PartitionWindows {
             window.ended.get(series).is_none_or(|ended| Some(*ended) < last)
         };
         let levels = window.levels.iter().filter(|(series, samples)| lives(series, samples));
-        let levels = levels.filter_map(|(series, samples)| Some((*series, level_summary(samples)?)));
+        let levels = levels.filter_map(|(series, samples)| Some((*series, summarize_gauge(samples)?)));
         let mut growth: BTreeMap<SeriesId, (Amount, u64)> = BTreeMap::new();
         let mut grow = |series: SeriesId, amount: Amount, samples: usize| {
             let (total, count) = growth.entry(series).or_default();
@@ -259,9 +259,10 @@ impl PartitionWindows {
         let without_baseline = streams.filter(|series| !growth.contains_key(series)).collect();
         let growth = growth.into_iter().filter_map(|(series, (amount, samples))| {
             let samples = if partial.contains(&series) { 0 } else { samples };
-            Some((series, growth_summary(index.entry(series)?.kind, amount, samples)))
+            Some((series, summarize_increase(index.entry(series)?.kind, amount, samples)))
         });
-        let newest = if self.rules.reports_await_series() { window.newest() } else { Vec::new() };
+        let newest =
+            if self.rules.reports_await_series() { window.newest_sample_times() } else { Vec::new() };
         PartitionSummary {
             summaries: levels.chain(growth).collect(),
             newest,
@@ -287,17 +288,19 @@ impl WindowSamples {
     }
 
     /// Returns the time of each series' newest sample.
-    fn newest(&self) -> Vec<(SeriesId, UnixNanos)> {
-        fn of<V: Clone + Ord + MemoryWeight>(
+    fn newest_sample_times(&self) -> Vec<(SeriesId, UnixNanos)> {
+        fn newest_time_of<V: Clone + Ord + MemoryWeight>(
             series: SeriesId,
             samples: &SampleSet<V>,
         ) -> Option<(SeriesId, UnixNanos)> {
             Some((series, samples.all().back()?.0))
         }
-        let levels = self.levels.iter().filter_map(|(series, samples)| of(*series, samples));
-        let cumulative =
-            self.cumulative.iter().filter_map(|((series, _), stream)| of(*series, &stream.samples));
-        let deltas = self.deltas.iter().filter_map(|(series, samples)| of(*series, samples));
+        let levels = self.levels.iter().filter_map(|(series, samples)| newest_time_of(*series, samples));
+        let cumulative = self
+            .cumulative
+            .iter()
+            .filter_map(|((series, _), stream)| newest_time_of(*series, &stream.samples));
+        let deltas = self.deltas.iter().filter_map(|(series, samples)| newest_time_of(*series, samples));
         let mut newest: Vec<_> = levels.chain(cumulative).chain(deltas).collect();
         newest.sort_by(|one, other| other.cmp(one));
         newest.dedup_by_key(|(series, _)| *series);
@@ -306,12 +309,17 @@ impl WindowSamples {
 
     /// Recomputes the window's memory weight.
     fn weight(&self) -> usize {
-        fn of<V: Clone + Ord + MemoryWeight>(samples: &SampleSet<V>) -> usize {
+        fn weight_of<V: Clone + Ord + MemoryWeight>(samples: &SampleSet<V>) -> usize {
             let samples = samples.all();
             ENTRY_OVERHEAD.unsigned_abs() + samples.iter().map(|(_, value)| value.weight()).sum::<usize>()
         }
-        let cumulative = self.cumulative.values().map(|stream| of(&stream.samples));
-        self.levels.values().map(of).chain(cumulative).chain(self.deltas.values().map(of)).sum::<usize>()
+        let cumulative = self.cumulative.values().map(|stream| weight_of(&stream.samples));
+        self.levels
+            .values()
+            .map(weight_of)
+            .chain(cumulative)
+            .chain(self.deltas.values().map(weight_of))
+            .sum::<usize>()
             + self.ended.len()
     }
 }
@@ -327,7 +335,7 @@ fn first_sample_overhead<V: Clone + Ord + MemoryWeight>(samples: &SampleSet<V>) 
     if samples.all().is_empty() { ENTRY_OVERHEAD } else { 0 }
 }
 
-fn level_summary(samples: &SampleSet<Quantity>) -> Option<SeriesSummary> {
+fn summarize_gauge(samples: &SampleSet<Quantity>) -> Option<SeriesSummary> {
     let samples = samples.all();
     let (_, last) = samples.back()?;
     let values = || samples.iter().map(|(_, value)| *value);
@@ -340,7 +348,7 @@ fn level_summary(samples: &SampleSet<Quantity>) -> Option<SeriesSummary> {
     })
 }
 
-fn growth_summary(kind: MetricKind, amount: Amount, samples: u64) -> SeriesSummary {
+fn summarize_increase(kind: MetricKind, amount: Amount, samples: u64) -> SeriesSummary {
     match kind {
         MetricKind::Gauge | MetricKind::Sum | MetricKind::RisingSum => {
             SeriesSummary::Increase { increase: amount.value, samples }
@@ -352,7 +360,7 @@ fn growth_summary(kind: MetricKind, amount: Amount, samples: u64) -> SeriesSumma
                 count: count.unwrap_or(u64::MAX),
                 sum: amount.sum,
                 samples,
-                buckets: buckets.at_most(MAX_REPORTED_BUCKETS),
+                buckets: buckets.limit_buckets(MAX_REPORTED_BUCKETS),
             }
         }
     }

@@ -77,7 +77,7 @@ use quorate_documents::{
     plan::{DesiredState, Limits, Plan, PlanReason},
     policy::{
         ActionKind, Condition, DirectionLimits, DirectionState, IfWorse, Policy, PolicyAction,
-        PolicyControls, PolicyMode, Risk, Target, TargetKind, notice_name,
+        PolicyControls, PolicyMode, Risk, Target, TargetKind, notification_name,
     },
 };
 use quorate_knowledge::windows::{
@@ -176,7 +176,9 @@ pub enum PlanViolation {
     )]
     FallsBack,
     /// I27: the notification is a duplicate, or is for another policy's symptom.
-    #[error("I27: a notification for this symptom was already sent, or the symptom belongs to another policy")]
+    #[error(
+        "I27: a notification for this symptom was already sent, or the symptom belongs to another policy"
+    )]
     Notice,
     /// I28: the metrics contradict the target's current state.
     #[error("I28: the metrics contradict the target's current state")]
@@ -203,7 +205,7 @@ pub enum PlanViolation {
 /// # Errors
 /// Returns all invariants that the plan violates, in order.
 pub fn check(plan: &Plan, snapshot: &Snapshot<'_>, findings: &[Finding]) -> Result<(), Vec<PlanViolation>> {
-    check_with(plan, &CheckContext::of(snapshot, findings))
+    check_with(plan, &CheckContext::from_snapshot(snapshot, findings))
 }
 
 /// The snapshot and findings that one cycle's plans are checked against, indexed once for all plans.
@@ -224,7 +226,7 @@ pub struct CheckContext<'a> {
 impl<'a> CheckContext<'a> {
     /// Indexes a snapshot and its findings.
     #[must_use]
-    pub fn of(snapshot: &'a Snapshot<'a>, all: &'a [Finding]) -> Self {
+    pub fn from_snapshot(snapshot: &'a Snapshot<'a>, all: &'a [Finding]) -> Self {
         let policies = || snapshot.genesis.policies.iter();
         let mut findings: BTreeMap<&str, Vec<&Finding>> = BTreeMap::new();
         for finding in all {
@@ -265,7 +267,7 @@ pub fn check_with(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), Vec<PlanV
     let controls = named.and_then(|policy| policy.action.as_ref()).map(|action| &action.controls);
     let takes_back = plan.reason == PlanReason::Rollback;
     let rows = [
-        (PlanViolation::Identity, identity_holds(plan, snapshot)),
+        (PlanViolation::Identity, identity_matches_snapshot(plan, snapshot)),
         (PlanViolation::Order, plan.prev == state.newest_plan && plan.seq > state.newest_seq),
         (PlanViolation::Unconfirmed, snapshot.finality == Finality::Confirmed),
         (PlanViolation::Kind, states(plan).iter().all(|state| is_of_kind(state, &target.kind))),
@@ -287,9 +289,9 @@ pub fn check_with(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), Vec<PlanV
         ),
         (
             PlanViolation::PlansPerHour,
-            takes_back || logged_this_hour(state, None, snapshot) < u64::from(target.plans_per_hour),
+            takes_back || count_plans_in_last_hour(state, None, snapshot) < u64::from(target.plans_per_hour),
         ),
-        (PlanViolation::Expiry, expiry_is_sane(plan)),
+        (PlanViolation::Expiry, has_valid_expiry(plan)),
         (PlanViolation::Verification, plan.verify.by > plan.issued_at),
         (PlanViolation::Limits, limits_match_target(plan, target)),
         (
@@ -305,7 +307,7 @@ pub fn check_with(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), Vec<PlanV
         (PlanViolation::PolicyStep, controls.is_none_or(|controls| is_within_policy_step(plan, controls))),
         (
             PlanViolation::Direction,
-            takes_back || controls.is_none_or(|controls| direction_is_open(plan, controls)),
+            takes_back || controls.is_none_or(|controls| is_direction_allowed(plan, controls)),
         ),
         (
             PlanViolation::TakesBack,
@@ -331,7 +333,10 @@ pub fn check_with(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), Vec<PlanV
         (PlanViolation::FallsBack, named.is_none_or(|policy| may_fall_back(plan, policy, state, snapshot))),
         (PlanViolation::Notice, named.is_none_or(|policy| is_new_notification(plan, policy, state))),
         (PlanViolation::Contradicted, state.contradiction.is_none()),
-        (PlanViolation::Witness, takes_back || named.is_none_or(|policy| is_witnessed(policy, facts))),
+        (
+            PlanViolation::Witness,
+            takes_back || named.is_none_or(|policy| all_witnesses_have_findings(policy, facts)),
+        ),
         (
             PlanViolation::Approvals,
             named.is_none_or(|policy| meets_approval_requirements(plan, policy, state, snapshot)),
@@ -350,7 +355,7 @@ pub fn check_with(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), Vec<PlanV
     if broken.is_empty() { Ok(()) } else { Err(broken) }
 }
 
-fn identity_holds(plan: &Plan, snapshot: &Snapshot<'_>) -> bool {
+fn identity_matches_snapshot(plan: &Plan, snapshot: &Snapshot<'_>) -> bool {
     plan.v == 1
         && plan.cluster == snapshot.cluster
         && plan.epoch == snapshot.epoch
@@ -425,7 +430,7 @@ fn is_new_notification(plan: &Plan, named: &Policy, state: &TargetState) -> bool
     let DesiredState::Told { policy, since } = plan.desired else { return true };
     let last =
         state.records.iter().find(|(name, _)| **name == named.name).and_then(|(_, record)| record.told);
-    Some(policy) == notice_name(&named.name)
+    Some(policy) == notification_name(&named.name)
         && since <= plan.issued_at
         && last.is_none_or(|last| last != since)
 }
@@ -456,7 +461,7 @@ fn cooldown_has_passed(
 }
 
 /// Counts the plans logged for the target in the last 60 minutes. If `policy` is given, only its plans count.
-fn logged_this_hour(state: &TargetState, policy: Option<&str>, snapshot: &Snapshot<'_>) -> u64 {
+fn count_plans_in_last_hour(state: &TargetState, policy: Option<&str>, snapshot: &Snapshot<'_>) -> u64 {
     let mut counted = 0;
     for logged in &state.recent_plans {
         let is_counted = policy.is_none_or(|name| name == logged.policy);
@@ -467,7 +472,7 @@ fn logged_this_hour(state: &TargetState, policy: Option<&str>, snapshot: &Snapsh
     counted
 }
 
-fn expiry_is_sane(plan: &Plan) -> bool {
+fn has_valid_expiry(plan: &Plan) -> bool {
     plan.not_before == plan.issued_at
         && plan.expires_at > plan.not_before
         && plan.expires_at.since(plan.issued_at) <= LONGEST_EXPIRY
@@ -574,7 +579,7 @@ fn has_supporting_finding(plan: &Plan, policy: &Policy, facts: &CheckContext<'_>
     })
 }
 
-fn is_witnessed(policy: &Policy, facts: &CheckContext<'_>) -> bool {
+fn all_witnesses_have_findings(policy: &Policy, facts: &CheckContext<'_>) -> bool {
     let is_proof = |finding: &Finding| is_proven(finding.symptom) && finding.window == facts.snapshot.window;
     let mut witnesses = policy.action.iter().flat_map(|action| &action.witnesses);
     witnesses.all(|witness| facts.findings_of(witness).any(is_proof))
@@ -657,7 +662,7 @@ fn has_budget(policy: &Policy, state: &TargetState, snapshot: &Snapshot<'_>) -> 
     let Some(most) = policy.action.as_ref().map(|action| action.controls.plans_per_hour) else {
         return true;
     };
-    let so_far = logged_this_hour(state, Some(&policy.name), snapshot);
+    let so_far = count_plans_in_last_hour(state, Some(&policy.name), snapshot);
     let waits = state.judging.as_ref().is_some_and(|judging| judging.policy == policy.name);
     failures_in_a_row(policy, state) < 4 && !waits && most.is_none_or(|most| so_far < u64::from(most))
 }
@@ -710,7 +715,9 @@ fn may_reverse_direction(
 
 fn count_changing_per_template<'a>(snapshot: &Snapshot<'a>) -> BTreeMap<&'a str, (u64, u64)> {
     let mut sets = BTreeMap::new();
-    for template in snapshot.genesis.templates().iter().filter(|template| template.policy.acts_on_each()) {
+    for template in
+        snapshot.genesis.templates().iter().filter(|template| template.policy.acts_on_each_target())
+    {
         let instances = &snapshot.genesis.policies[template.places.clone()];
         let states =
             instances.iter().filter_map(|policy| snapshot.targets.get(&policy.action.as_ref()?.target));
@@ -787,10 +794,19 @@ fn is_within_policy_step(plan: &Plan, controls: &PolicyControls) -> bool {
     controls.max_step.is_none_or(|most| added.max(taken) <= u64::from(most))
 }
 
-fn direction_is_open(plan: &Plan, controls: &PolicyControls) -> bool {
+fn is_direction_allowed(plan: &Plan, controls: &PolicyControls) -> bool {
     let (added, taken) = added_and_removed(plan.preconditions.state, plan.desired);
     (added == 0 || controls.up.way == DirectionState::Open)
         && (taken == 0 || controls.down.way == DirectionState::Open)
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl<'a> CheckContext<'a> {
+    #[must_use]
+    pub fn of(snapshot: &'a Snapshot<'a>, all: &'a [Finding]) -> Self {
+        Self::from_snapshot(snapshot, all)
+    }
 }
 
 #[cfg(test)]

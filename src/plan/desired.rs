@@ -11,7 +11,7 @@ use crate::{
 use quorate_documents::{
     finding::{Finding, Interval},
     plan::{DesiredState, PlanReason},
-    policy::{ActionKind, DirectionLimits, DirectionState, PolicyAction, TargetKind, notice_name},
+    policy::{ActionKind, DirectionLimits, DirectionState, PolicyAction, TargetKind, notification_name},
 };
 use quorate_knowledge::windows::snapshot::{RecentPlan, TargetState};
 use quorate_types::{Quantity, UnixMillis};
@@ -136,7 +136,7 @@ fn notification_state(start: ChangeContext<'_>) -> Result<(DesiredState, Option<
     if start.target.records.get(start.policy).and_then(|record| record.told) == Some(since) {
         return Err(HoldReason::Told);
     }
-    let policy = notice_name(start.policy).ok_or(HoldReason::WrongKind)?;
+    let policy = notification_name(start.policy).ok_or(HoldReason::WrongKind)?;
     require_change(start.target.state, DesiredState::Told { policy, since })
 }
 

@@ -125,4 +125,4 @@ pub use report::{
     ChangeLimit, HoldReason, PlanningReport, PolicyDecision, PolicyReport, Precedence, QuietReason,
     ShadowReason,
 };
-pub use witness::{WitnessError, witnessed};
+pub use witness::{WitnessError, check_witness_independence};

@@ -17,7 +17,7 @@ use crate::{
         HoldReason, PlanningReport, PolicyDecision, PolicyReport, Precedence, QuietReason, ShadowReason,
     },
     restraint,
-    witness::witnessed,
+    witness::check_witness_independence,
 };
 use quorate_documents::{
     advice::Advice,
@@ -157,13 +157,14 @@ impl<'a> CyclePlanner<'a> {
     }
 
     fn check(&self, plan: &Plan) -> Result<(), Vec<PlanViolation>> {
-        check_with(plan, self.facts.get_or_init(|| CheckContext::of(self.snapshot, self.findings)))
+        check_with(plan, self.facts.get_or_init(|| CheckContext::from_snapshot(self.snapshot, self.findings)))
     }
 
     /// Records that the target has its plan for this cycle (PLAN-1 and PLAN-22).
     fn claim_target(&mut self, target: &TargetId, by: &'a Policy) {
         self.claimed_targets.insert(target.clone(), by);
-        let changed = self.snapshot.targets.get_key_value(target).filter(|(_, state)| !is_notice(state));
+        let changed =
+            self.snapshot.targets.get_key_value(target).filter(|(_, state)| !is_notification_target(state));
         if let Some(index) = changed.and_then(|(target, _)| self.snapshot.genesis.target_index(target)) {
             self.changing.set(self.snapshot.genesis, index, true);
         }
@@ -174,7 +175,10 @@ impl<'a> CyclePlanner<'a> {
     fn policies_by_priority(&self) -> Vec<(usize, &'a Policy)> {
         let mut policies: Vec<(usize, &Policy)> = self.snapshot.genesis.policies.iter().enumerate().collect();
         let unapplied = |policy: &Policy| {
-            policy.action.as_ref().map_or(0, |it| restraint::for_action(self.snapshot, it).unapplied)
+            policy
+                .action
+                .as_ref()
+                .map_or(0, |it| restraint::restraints_for_action(self.snapshot, it).unapplied)
         };
         policies.sort_by_cached_key(|(_, policy)| (unapplied(policy), self.rank(policy))); // PLAN-34
         policies
@@ -246,7 +250,7 @@ impl<'a> CyclePlanner<'a> {
             Finality::Confirmed => {}
             Finality::Unconfirmed => return Err(HoldReason::Unconfirmed.into()),
         }
-        let mut plan = self.build(policy, action, target, state, failed.back, PlanReason::Rollback)?;
+        let mut plan = self.build_plan(policy, action, target, state, failed.back, PlanReason::Rollback)?;
         // Undoing this rollback would restore the harmful state, so the agent must never do that on its own.
         plan.on_stale = OnStale::Hold;
         self.check(&plan).map_err(|violations| HoldReason::Rejected { violations })?;
@@ -289,8 +293,8 @@ impl<'a> CyclePlanner<'a> {
             | PlanReason::Detector
             | PlanReason::Rollback => desired_state(action, &target.kind, start)?,
         };
-        restraint::allow(self.snapshot, (policy, action), target, (desired, reason))?;
-        let plan = self.build(policy, action, target, state, desired, reason)?;
+        restraint::check_restraints(self.snapshot, (policy, action), target, (desired, reason))?;
+        let plan = self.build_plan(policy, action, target, state, desired, reason)?;
         // PLAN-8: the checker must accept the plan.
         let mut violations = self.check(&plan).err().unwrap_or_default();
         let shadow = self.shadow_reason(policy, action);
@@ -328,7 +332,9 @@ impl<'a> CyclePlanner<'a> {
             {
                 Some(ShadowReason::Target)
             }
-            PolicyMode::Act if witnessed(policy, action, genesis).is_err() => Some(ShadowReason::Unwitnessed),
+            PolicyMode::Act if check_witness_independence(policy, action, genesis).is_err() => {
+                Some(ShadowReason::Unwitnessed)
+            }
             PolicyMode::Act => None,
         }
     }
@@ -349,7 +355,7 @@ impl<'a> CyclePlanner<'a> {
 
     /// Checks that a plan would not leave too many targets changing at once (PLAN-22).
     fn check_blast_radius(&self, policy: &Policy, action: &PolicyAction) -> Result<(), HoldReason> {
-        if self.snapshot.targets.get(&action.target).is_some_and(is_notice) {
+        if self.snapshot.targets.get(&action.target).is_some_and(is_notification_target) {
             return Ok(());
         }
         let genesis = self.snapshot.genesis;
@@ -436,11 +442,14 @@ impl<'a> CyclePlanner<'a> {
         let readings = self.snapshot.genesis.readings_of(index, &self.snapshot.readings);
         let inputs: Vec<_> = readings.iter().map(|reading| reading.value().map(Into::into)).collect();
         let found = |name: &str| {
-            Truth::of_finding(self.findings_of(name).find(|finding| finding.window == self.snapshot.window))
+            Truth::from_finding(self.findings_of(name).find(|finding| finding.window == self.snapshot.window))
         };
         match expression.value(&inputs, found) {
             StepValue::Unknown(step) => {
-                let part = expression.texts(|input| expression.names()[input].clone()).into_iter().nth(step);
+                let part = expression
+                    .format_subexpressions(|input| expression.names()[input].clone())
+                    .into_iter()
+                    .nth(step);
                 let never_seen = match expression.steps().get(step) {
                     Some(ExpressionStep::Input(input)) => {
                         matches!(
@@ -473,7 +482,7 @@ impl<'a> CyclePlanner<'a> {
         }
     }
 
-    fn build(
+    fn build_plan(
         &self,
         policy: &Policy,
         action: &PolicyAction,
@@ -518,7 +527,7 @@ impl<'a> CyclePlanner<'a> {
     }
 }
 
-const fn is_notice(state: &TargetState) -> bool {
+const fn is_notification_target(state: &TargetState) -> bool {
     matches!(state.state, DesiredState::Untold {} | DesiredState::Told { .. })
 }
 
@@ -589,7 +598,7 @@ fn verification_for(
     Ok(PlanVerification {
         series: policy.indicator.selector.name.clone(),
         op,
-        value: DecimalValue::exactly(bound, "").ok_or(HoldReason::Unrepresentable)?,
+        value: DecimalValue::from_quantity_exact(bound, "").ok_or(HoldReason::Unrepresentable)?,
         by,
         otherwise: VerifyElse::Finding,
     })

@@ -7,7 +7,7 @@ use serde::Serialize;
 use std::fmt;
 
 use crate::check::PlanViolation;
-use quorate_documents::{genesis::some_names, plan::DesiredState};
+use quorate_documents::{genesis::format_truncated_names, plan::DesiredState};
 use quorate_types::{TargetId, UnixMillis, Utc};
 
 /// The decisions of all policies in one cycle.
@@ -494,14 +494,16 @@ impl fmt::Display for HoldReason {
             Self::PlansPerHour { until: None } => f.write_str("the target's hourly plan limit is zero"),
             Self::Noop => f.write_str("the target is already in the desired state"),
             Self::Told => f.write_str("a notification for this symptom was already sent"),
-            Self::Unrepresentable => f.write_str("the policy's threshold has more digits than a plan can encode"),
+            Self::Unrepresentable => {
+                f.write_str("the policy's threshold has more digits than a plan can encode")
+            }
             Self::Halted { since, targets } => {
                 write!(
                     f,
                     "the policy's template has been halted since {}, because its plans made things \
                          worse or were undone on {}",
                     Utc(*since),
-                    some_names(targets)
+                    format_truncated_names(targets)
                 )?;
                 targets.iter().take(1).try_for_each(|target| {
                     write!(f, "; `quorate resume --target {target}` lets it act again")

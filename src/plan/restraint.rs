@@ -9,19 +9,19 @@ use quorate_documents::{
 use quorate_knowledge::windows::{restraints::TargetRestraints, snapshot::Snapshot};
 
 /// Returns the restraints (conditions that block planning) on the action's target.
-pub(crate) fn for_action(snapshot: &Snapshot<'_>, action: &PolicyAction) -> TargetRestraints {
+pub(crate) fn restraints_for_action(snapshot: &Snapshot<'_>, action: &PolicyAction) -> TargetRestraints {
     snapshot.restraints.targets.get(&action.target).copied().unwrap_or_default()
 }
 
 /// Checks that no halt, manual change or unapplied plan prevents the policy from moving its target to the
 /// desired state. Rollbacks are exempt.
-pub(crate) fn allow(
+pub(crate) fn check_restraints(
     snapshot: &Snapshot<'_>,
     (policy, action): (&Policy, &PolicyAction),
     target: &Target,
     (desired, reason): (DesiredState, PlanReason),
 ) -> Result<(), HoldReason> {
-    let (restraints, now) = (for_action(snapshot, action), snapshot.now);
+    let (restraints, now) = (restraints_for_action(snapshot, action), snapshot.now);
     let halts = &snapshot.restraints.halts;
     let template = (!halts.is_empty()).then(|| snapshot.genesis.template_for(policy)).flatten();
     if let Some(halt) = template.and_then(|template| halts.get(&template.policy.name)) {

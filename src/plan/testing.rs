@@ -45,7 +45,7 @@ pub(crate) fn target(name: &str, kind: TargetKind) -> Target {
 pub(crate) const POOL: TargetKind = TargetKind::Pool { initial: 3, min: 2, max: 10, max_step: 4 };
 
 /// Returns a number target for concurrent runs, with bounds of 2 to 10 and a maximum step of 4.
-pub(crate) fn number() -> TargetKind {
+pub(crate) fn number_target_kind() -> TargetKind {
     TargetKind::Number { unit: "runs at once".to_owned(), initial: 3, min: 2, max: 10, max_step: 4 }
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn name(name: &str) -> ShortName {
 }
 
 /// Returns a choice target with two versions.
-pub(crate) fn versions() -> TargetKind {
+pub(crate) fn version_choice_kind() -> TargetKind {
     TargetKind::Choice { initial: name("v12"), values: vec![name("v12"), name("v11")] }
 }
 
@@ -109,7 +109,7 @@ pub(crate) fn genesis(targets: Vec<Target>, policies: Vec<Policy>) -> Genesis {
 }
 
 /// Returns a genesis with a pool of three slots and a policy that adds three.
-pub(crate) fn backlog() -> Genesis {
+pub(crate) fn backlog_genesis() -> Genesis {
     genesis(vec![target("pool", POOL)], vec![policy("backlog", "pool", ActionKind::AddSlots(3))])
 }
 
@@ -120,7 +120,7 @@ pub(crate) fn owner(number: u8) -> String {
 /// Returns the `backlog` genesis with a high-risk policy. The policy's witness (a second policy that must
 /// also show a symptom) reads another owner's source, and operators have ten minutes to approve.
 pub(crate) fn witnessed_backlog() -> Genesis {
-    let mut genesis = backlog();
+    let mut genesis = backlog_genesis();
     let source = |name| SourceId::new(name).expect("a valid name");
     let mut witness = policy("complaints", "pool", ActionKind::AddSlots(3));
     witness.action = None;
@@ -140,7 +140,7 @@ pub(crate) fn witnessed_backlog() -> Genesis {
     genesis
 }
 
-pub(crate) fn value(of: i64) -> Interval {
+pub(crate) fn point_interval(of: i64) -> Interval {
     let point = Quantity::from_i64(of);
     Interval { low: point, median: point, high: point }
 }
@@ -152,10 +152,10 @@ pub(crate) fn plan_digest_with_jitter(target: &TargetId, parts: u8) -> Digest {
     /// tries.
     static CACHE: Mutex<BTreeMap<(TargetId, u8), Digest>> = Mutex::new(BTreeMap::new());
     let mut found = CACHE.lock().expect("the search does not panic");
-    *found.entry((target.clone(), parts)).or_insert_with(|| search(target, parts))
+    *found.entry((target.clone(), parts)).or_insert_with(|| find_digest_with_jitter(target, parts))
 }
 
-fn search(target: &TargetId, parts: u8) -> Digest {
+fn find_digest_with_jitter(target: &TargetId, parts: u8) -> Digest {
     let mut plans = (0u32..).map(|number| Digest::of(&number.to_le_bytes()));
     let draws = |plan: &Digest| {
         let mut drawn = u32::try_from(target.as_str().len()).expect("it is short").to_le_bytes().to_vec();
@@ -171,7 +171,7 @@ fn search(target: &TargetId, parts: u8) -> Digest {
 /// jitter.
 pub(crate) fn snapshot(genesis: &Genesis) -> Snapshot<'_> {
     let state = |target: &Target| TargetState {
-        state: target.kind.first_state(),
+        state: target.kind.initial_state(),
         newest_plan: plan_digest_with_jitter(&target.id, 0),
         newest_seq: CycleNumber::ZERO,
         recent_plans: Vec::new(),
@@ -192,7 +192,7 @@ pub(crate) fn snapshot(genesis: &Genesis) -> Snapshot<'_> {
         window: WindowIndex::new(180),
         finality: Finality::Confirmed,
         reporters: (0..4).map(|index| (ReplicaIndex::new(index), MissedSamples::Nothing)).collect(),
-        readings: genesis.policies.iter().map(|_| IndicatorReading::Fresh(value(37))).collect(),
+        readings: genesis.policies.iter().map(|_| IndicatorReading::Fresh(point_interval(37))).collect(),
         targets,
         stopped: BTreeMap::new(),
         awaiting: BTreeMap::new(),
@@ -208,13 +208,13 @@ pub(crate) fn finding(policy: &str, symptom: Symptom) -> Finding {
         symptom,
         window: WindowIndex::new(180),
         since: NOW,
-        observed: Some(value(37)),
+        observed: Some(point_interval(37)),
         against: Some(Quantity::from_i64(20)),
     }
 }
 
 /// Returns a logged plan of the policy `by` that changed a target between the given states.
-pub(crate) fn recent(at: UnixMillis, by: &str, (from, to): (DesiredState, DesiredState)) -> RecentPlan {
+pub(crate) fn recent_plan(at: UnixMillis, by: &str, (from, to): (DesiredState, DesiredState)) -> RecentPlan {
     RecentPlan { at, policy: by.to_owned(), from, to, reason: PlanReason::Threshold, applied: true }
 }
 
@@ -222,7 +222,7 @@ pub(crate) fn recent(at: UnixMillis, by: &str, (from, to): (DesiredState, Desire
 pub(crate) type SnapshotMutation = Box<dyn Fn(&mut Snapshot<'_>)>;
 
 /// Returns a mutation that puts every target into `state`.
-pub(crate) fn in_state(state: DesiredState) -> SnapshotMutation {
+pub(crate) fn with_targets_in_state(state: DesiredState) -> SnapshotMutation {
     Box::new(move |snapshot| {
         for target in snapshot.targets.values_mut() {
             target.state = state;
@@ -231,12 +231,12 @@ pub(crate) fn in_state(state: DesiredState) -> SnapshotMutation {
 }
 
 /// Returns a mutation that records earlier plans, given as (seconds ago, policy), oldest first.
-pub(crate) fn planned_before(plans: &'static [(u64, &'static str)]) -> SnapshotMutation {
+pub(crate) fn with_earlier_plans(plans: &'static [(u64, &'static str)]) -> SnapshotMutation {
     Box::new(move |snapshot| {
         let now = snapshot.now;
         for target in snapshot.targets.values_mut() {
             let logged = |(secs, by): &(u64, &str)| {
-                recent(now.minus(Millis::from_secs(*secs)), by, (target.state, target.state))
+                recent_plan(now.minus(Millis::from_secs(*secs)), by, (target.state, target.state))
             };
             target.recent_plans = plans.iter().map(logged).collect();
         }

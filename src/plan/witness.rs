@@ -19,8 +19,10 @@ use quorate_types::SourceId;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WitnessError {
     /// The policy names no witness, which is a second policy that must also show a symptom.
-    #[error("it names no `witness`: add a second policy that confirms the symptom from a source of a different \
-         owner")]
+    #[error(
+        "it names no `witness`: add a second policy that confirms the symptom from a source of a different \
+         owner"
+    )]
     NoWitness,
     /// A series does not name its source, so it could come from any source.
     #[error("a series of policy {policy} names no `source`")]
@@ -50,16 +52,20 @@ pub enum WitnessError {
 ///
 /// # Errors
 /// Returns [`WitnessError`] with the reason why the last witness does not qualify.
-pub fn witnessed(policy: &Policy, action: &PolicyAction, genesis: &Genesis) -> Result<(), WitnessError> {
+pub fn check_witness_independence(
+    policy: &Policy,
+    action: &PolicyAction,
+    genesis: &Genesis,
+) -> Result<(), WitnessError> {
     match action.risk {
         Risk::Low => return Ok(()),
         Risk::Medium | Risk::High => {}
     }
-    let own = owners(policy, genesis)?;
+    let own = source_owners(policy, genesis)?;
     let witnesses = action.witnesses.iter().filter_map(|name| genesis.policy(name));
     let mut missing = WitnessError::NoWitness;
     for witness in witnesses {
-        match owners(witness, genesis).map(|owners| owners.intersection(&own).next().copied()) {
+        match source_owners(witness, genesis).map(|owners| owners.intersection(&own).next().copied()) {
             Ok(None) => return Ok(()),
             Ok(Some(owner)) => missing = WitnessError::SameOwner { owner: owner.to_owned() },
             Err(unknown) => missing = unknown,
@@ -70,7 +76,7 @@ pub fn witnessed(policy: &Policy, action: &PolicyAction, genesis: &Genesis) -> R
 
 /// Returns the owners of the sources that a policy reads, directly or through the policies whose findings it
 /// refers to.
-fn owners<'a>(policy: &Policy, genesis: &'a Genesis) -> Result<BTreeSet<&'a str>, WitnessError> {
+fn source_owners<'a>(policy: &Policy, genesis: &'a Genesis) -> Result<BTreeSet<&'a str>, WitnessError> {
     let owner = |policy: &Policy, id: Option<&SourceId>| {
         let policy = || policy.name.clone();
         let id = id.ok_or_else(|| WitnessError::AnySource { policy: policy() })?;
@@ -102,7 +108,7 @@ fn referenced_policies<'a>(policy: &'a Policy, genesis: &'a Genesis) -> Vec<&'a 
 
 #[cfg(test)]
 mod tests {
-    use super::{WitnessError, witnessed};
+    use super::{WitnessError, check_witness_independence};
     use crate::testing::policy;
     use quorate_documents::policy::{ActionKind, BoundSource, Policy, Risk};
     use quorate_types::SourceId;
@@ -153,10 +159,14 @@ mod tests {
             let mut genesis = crate::testing::genesis(Vec::new(), policies);
             genesis.sources = sources.to_vec();
             let what = format!("{own:?} and {witnesses:?}");
-            assert_eq!(witnessed(&acting, &action, &genesis), Ok(()), "{what}: low risk needs none");
+            assert_eq!(
+                check_witness_independence(&acting, &action, &genesis),
+                Ok(()),
+                "{what}: low risk needs none"
+            );
             for risk in [Risk::Medium, Risk::High] {
                 action.risk = risk;
-                assert_eq!(witnessed(&acting, &action, &genesis), expected, "{what}");
+                assert_eq!(check_witness_independence(&acting, &action, &genesis), expected, "{what}");
             }
         }
     }

@@ -29,10 +29,11 @@ use quorate_api::tokens::TokenName;
 use quorate_ingest::{
     body::MAX_BODY_BYTES,
     endpoint::{
-        AllowedSources, answer_dropped, answer_to, content_encoding, content_type,
+        AllowedSources, content_encoding, content_type,
         decoding::{DecodeFailure, DecoderPool, EncodedBody},
+        drain_and_acknowledge, read_error_response,
         reading::{self, BodyReadError},
-        response::{IngestProgress, events, overloaded, refusal, status_of, success, unavailable},
+        response::{IngestProgress, events_response, overloaded, refusal, status_of, success, unavailable},
     },
     form::{BodyFormat, IngestProtocol},
     lineage::{self, EventsOutcome},
@@ -99,7 +100,7 @@ impl RelayEndpoint {
                                    by: Extensions,
                                    body: Body| {
                 let client = direct_client(&by);
-                let lost = LossGuard::new(|| endpoint.note_lost(protocol, &client, &by));
+                let lost = LossGuard::new(|| endpoint.record_lost_request(protocol, &client, &by));
                 let mut answer = endpoint.ingest(protocol, &headers, &by, &client, body).await;
                 if let RelayResponse::Refused(_, status, why) = &answer
                     && endpoint.counters.refusal_logged.is_due(wall_clock())
@@ -120,7 +121,8 @@ impl RelayEndpoint {
             };
             routes = protocol.paths().iter().fold(routes, |all, path| all.route(path, post(take)));
         }
-        let all = DROPPED_PATHS.iter().fold(routes, |all, path| all.route(path, post(drop_signal)));
+        let all =
+            DROPPED_PATHS.iter().fold(routes, |all, path| all.route(path, post(discard_logs_or_traces)));
         all.with_state(self.clone())
     }
 
@@ -150,7 +152,7 @@ impl RelayEndpoint {
         let encoding = content_encoding(headers);
         let form = protocol.form(content_type(headers));
         let tenant = by.get();
-        let read = reading::read(body, Some(&self.memory_permits.of(tenant))).await;
+        let read = reading::read(body, Some(&self.memory_permits.quota_for(tenant))).await;
         let form = match form {
             Ok(form) => form,
             Err(error) => return RelayResponse::Refused(None, status_of(&error), error.to_string()),
@@ -161,7 +163,7 @@ impl RelayEndpoint {
             Ok((body, capacity)) => (body, capacity.map(Arc::new)),
             Err(BodyReadError::BudgetExhausted) => return RelayResponse::Overloaded(form),
             Err(unread @ (BodyReadError::TooLarge | BodyReadError::Broken(_) | BodyReadError::TooSlow)) => {
-                let (status, why) = answer_to(&unread);
+                let (status, why) = read_error_response(&unread);
                 return refused(status, why);
             }
         };
@@ -181,12 +183,12 @@ impl RelayEndpoint {
         }
         let tenant = client_name_of(by, &batch);
         let now = wall_clock();
-        self.delivery.with(|carried| carried.note(&batch, &tenant, now));
+        self.delivery.with_sources(|carried| carried.record_batch(&batch, &tenant, now));
         self.origins.with(|origins| {
-            batch.source_runs().for_each(|source| origins.record_client(client, source, now));
+            batch.sources_without_repeats().for_each(|source| origins.record_client(client, source, now));
         });
         if batch.has_unattributed_loss() {
-            self.note_lost(protocol, client, by);
+            self.record_lost_request(protocol, client, by);
         }
         let kept = QueuedRequest {
             speaker: tenant.clone(),
@@ -196,14 +198,14 @@ impl RelayEndpoint {
             body: body.into(),
         };
         let ingested = IngestOutcome {
-            over_quota: self.delivery.over_quota(&batch),
+            over_quota: self.delivery.sources_over_quota(&batch),
             ..IngestOutcome::as_decoded(&batch)
         };
         let events = (form == BodyFormat::Lineage).then(|| EventsOutcome::as_decoded(&batch));
         drop(batch);
         let kept = self.writer.commit(kept, capacity).await;
         if kept.is_err() {
-            self.delivery.with(|carried| carried.miss(Some(&tenant), wall_clock()));
+            self.delivery.with_sources(|carried| carried.record_loss_for_sender(Some(&tenant), wall_clock()));
         }
         match kept {
             // An invalid event is forwarded too, so that the replicas mark its data sets as unknown.
@@ -219,13 +221,15 @@ impl RelayEndpoint {
 
     /// Records that a failed request may have lost data of some sources, so that the relay does not confirm
     /// to replicas that it delivered all their data.
-    fn note_lost(&self, protocol: IngestProtocol, client: &RequestOrigin, by: &Extensions) {
+    fn record_lost_request(&self, protocol: IngestProtocol, client: &RequestOrigin, by: &Extensions) {
         if lineage::may_hold_events(protocol, by.get()) {
-            self.delivery.with(|carried| carried.miss_source(&lineage::source(), wall_clock()));
+            self.delivery
+                .with_sources(|carried| carried.record_loss_for_source(&lineage::source(), wall_clock()));
         } else if protocol != IngestProtocol::Lineage {
             let sent = self.origins.with(|origins| origins.sources_of(client));
             let permitted = by.get().map(|AllowedSources(sources)| &**sources);
-            self.delivery.with(|carried| carried.miss_sources(&sent, permitted, wall_clock()));
+            self.delivery
+                .with_sources(|carried| carried.record_loss_for_sources(&sent, permitted, wall_clock()));
         }
     }
 
@@ -237,7 +241,7 @@ impl RelayEndpoint {
             }
             RelayResponse::Events(outcome, earlier_losses) => {
                 let counter = if outcome.invalid.is_some() { &counters.refused } else { &counters.taken };
-                (counter, events(&outcome, earlier_losses))
+                (counter, events_response(&outcome, earlier_losses))
             }
             RelayResponse::Refused(form, status, why) => (&counters.refused, refusal(form, status, &why)),
             RelayResponse::Overloaded(form) => (&counters.overloaded, overloaded(form)),
@@ -266,9 +270,13 @@ enum RelayResponse {
     Unwritable(BodyFormat, String),
 }
 
-async fn drop_signal(State(endpoint): State<RelayEndpoint>, headers: HeaderMap, body: Body) -> Response {
+async fn discard_logs_or_traces(
+    State(endpoint): State<RelayEndpoint>,
+    headers: HeaderMap,
+    body: Body,
+) -> Response {
     endpoint.counters.dropped.fetch_add(1, Relaxed);
-    answer_dropped(&headers, body).await
+    drain_and_acknowledge(&headers, body).await
 }
 
 #[cfg(test)]

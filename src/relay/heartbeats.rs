@@ -14,7 +14,7 @@ use axum::http::StatusCode;
 use tokio::sync::watch;
 
 use crate::{
-    notices::LossNotices,
+    notices::UnreportedLosses,
     queue::{ClientProgress, QueueClient},
     writer::{QueueWriter, ReplicaProgress},
 };
@@ -29,7 +29,8 @@ use quorate_runtime::{
 };
 
 /// The limits for a heartbeat request. The timeout is short because the heartbeat grows stale while it waits.
-const BOUNDS: ResponseLimits = ResponseLimits { timeout: Duration::from_secs(1), body_bytes: 256 * 1_024 };
+const HEARTBEAT_LIMITS: ResponseLimits =
+    ResponseLimits { timeout: Duration::from_secs(1), body_bytes: 256 * 1_024 };
 
 /// The interval between heartbeats if the replica does not request one.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,7 +46,7 @@ const MIN_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SharedDeliveryState {
     shared: Arc<Mutex<DeliveryStateInner>>,
-    pub(crate) notices: LossNotices,
+    pub(crate) notices: UnreportedLosses,
 }
 
 #[derive(Debug, Default)]
@@ -57,13 +58,16 @@ struct DeliveryStateInner {
 
 impl SharedDeliveryState {
     /// Calls `access` with the relay's record of which sources each client has sent telemetry for.
-    pub(crate) fn with<T>(&self, access: impl FnOnce(&mut delivery::RelayedSources<QueueClient>) -> T) -> T {
+    pub(crate) fn with_sources<T>(
+        &self,
+        access: impl FnOnce(&mut delivery::RelayedSources<QueueClient>) -> T,
+    ) -> T {
         access(&mut self.lock().sources)
     }
 
     /// Returns the sources of a batch that reached a quota at any replica. This is only a warning, so one
     /// replica's report is enough.
-    pub(crate) fn over_quota(&self, batch: &Batch) -> OverQuotas {
+    pub(crate) fn sources_over_quota(&self, batch: &Batch) -> OverQuotas {
         let all = self.lock().over_quota.values().flat_map(OverQuotas::clone).collect();
         batch.over_quota(&all)
     }
@@ -95,23 +99,24 @@ pub(crate) async fn run(parts: HeartbeatParts) {
     let mut delivery = DeliveryTracker::new(wall_clock());
     let mut lost_before = BTreeMap::new();
     loop {
-        carried.with(|sources| delivery.note_topic(sources));
+        carried.with_sources(|sources| delivery.note_topic(sources));
         let Ok(ReplicaProgress { at, durable, clients }) = writer.progress(replica_index).await else {
             return;
         };
         for ClientProgress { speaker: tenant, lost, .. } in &clients {
             if *lost > lost_before.get(tenant).copied().unwrap_or(0) {
-                carried.notices.note_dropped(tenant);
+                carried.notices.record_dropped_requests(tenant);
             }
         }
         lost_before = clients.iter().map(|progress| (progress.speaker.clone(), progress.lost)).collect();
         let convert =
             |ClientProgress { speaker: tenant, next, lost }| SenderProgress { sender: tenant, next, lost };
         let progress = clients.into_iter().map(convert).collect();
-        let heartbeat = carried.with(|sources| delivery.heartbeat(&relay, at, durable, progress, sources));
+        let heartbeat =
+            carried.with_sources(|sources| delivery.heartbeat(&relay, at, durable, progress, sources));
         let body = serde_json::to_vec(&heartbeat).expect("a heartbeat is valid JSON");
         let mut reached = OverQuotas::new();
-        let pause = match client.post(&address, "application/json", body, BOUNDS).await {
+        let pause = match client.post(&address, "application/json", body, HEARTBEAT_LIMITS).await {
             Ok(answer)
                 if [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED].contains(&answer.status) =>
             {

@@ -159,7 +159,7 @@ impl Topic {
         shutdown: watch::Receiver<bool>,
     ) -> io::Result<(SharedCircuitBreaker, oneshot::Receiver<()>)> {
         let (edge, (running, ended)) = (SharedCircuitBreaker::new("kafka", LIMITS), oneshot::channel());
-        endpoint.delivery_state().with(|carried| carried.topic_read_until(wall_clock()));
+        endpoint.delivery_state().with_sources(|carried| carried.record_topic_position(wall_clock()));
         let reader = TopicReader {
             topic: self,
             endpoint: endpoint.routes(),
@@ -285,7 +285,7 @@ impl TopicReader {
             &self.topic.list(next.iter().map(|(partition, at)| (*partition, Offset::Offset(*at))))?,
         )?;
         // Producers may have lost records that they could not send while the brokers were down.
-        self.delivery.with(|carried| carried.miss(None, wall_clock()));
+        self.delivery.with_sources(|carried| carried.record_loss_for_sender(None, wall_clock()));
         let mut listed = Stopwatch::start();
         loop {
             if listed.elapsed() >= PARTITION_CHECK_INTERVAL {
@@ -301,7 +301,7 @@ impl TopicReader {
             if is_stopping(&self.shutdown) {
                 return Ok(());
             }
-            self.delivery.with(|carried| carried.topic_read_until(asked_at));
+            self.delivery.with_sources(|carried| carried.record_topic_position(asked_at));
             if let Some(attempt) = attempt.take() {
                 attempt.succeeded();
                 tracing::info!(
@@ -351,11 +351,11 @@ impl TopicReader {
 
     fn ingest_record(&mut self, record: &BorrowedMessage<'_>) {
         let Some(body) = record.payload() else { return };
-        let index = format!("partition {}, offset {}", record.partition(), record.offset());
+        let location = format!("partition {}, offset {}", record.partition(), record.offset());
         let written =
             record.timestamp().to_millis().and_then(|at| u64::try_from(at).ok()).map(UnixMillis::new);
         if written.is_some_and(|at| wall_clock().since(at) > self.max_age) {
-            return self.skip(&format!("{index}: the record is older than --max-age"));
+            return self.skip(&format!("{location}: the record is older than --max-age"));
         }
         self.wait_for_in_flight(MAX_IN_FLIGHT - 1);
         let (endpoint, ending, body) =
@@ -375,7 +375,7 @@ impl TopicReader {
                     }
                     status => {
                         let response = to_bytes(answer.into_body(), REFUSAL_BYTES).await.unwrap_or_default();
-                        return Some(format!("{index}: {status}: {}", response.escape_ascii()));
+                        return Some(format!("{location}: {status}: {}", response.escape_ascii()));
                     }
                 }
             }
@@ -396,7 +396,7 @@ impl TopicReader {
     /// Counts a skipped Kafka record as lost telemetry. The producer gets no error, unlike an HTTP client, so
     /// replicas must not mistake the missing data for a silent engine.
     fn skip(&mut self, why: &str) {
-        self.delivery.with(|carried| carried.miss(None, wall_clock()));
+        self.delivery.with_sources(|carried| carried.record_loss_for_sender(None, wall_clock()));
         self.skipped += 1;
         if self.skipped.is_power_of_two() {
             tracing::warn!(

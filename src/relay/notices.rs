@@ -20,10 +20,10 @@ const MAX_REPORTED: usize = 1_024;
 
 /// The lost lineage events that the relay has not yet reported to each client. Clones share the same data.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LossNotices(Arc<Mutex<BTreeMap<QueueClient, Notice>>>);
+pub(crate) struct UnreportedLosses(Arc<Mutex<BTreeMap<QueueClient, ClientLosses>>>);
 
 #[derive(Debug, Default)]
-struct Notice {
+struct ClientLosses {
     /// The sequence numbers of recent requests whose rejected events are already recorded. The other replicas
     /// usually reject the same events, which must not be reported twice.
     reported: BTreeSet<u64>,
@@ -31,10 +31,10 @@ struct Notice {
     has_dropped: bool,
 }
 
-impl LossNotices {
+impl UnreportedLosses {
     /// Records the events that a replica rejected for their timestamps. The relay has already reported all
     /// other rejections itself.
-    pub(crate) fn note_response(&self, client: &QueueClient, sequence: u64, response: &[u8]) {
+    pub(crate) fn record_rejected_events(&self, client: &QueueClient, sequence: u64, response: &[u8]) {
         let Ok(response) = serde_json::from_slice::<serde_json::Value>(response) else { return };
         if ["late", "future"].iter().all(|reason| response["rejected"].get(reason).is_none()) {
             return;
@@ -55,7 +55,7 @@ impl LossNotices {
     }
 
     /// Records that requests of a client will never reach a replica.
-    pub(crate) fn note_dropped(&self, client: &QueueClient) {
+    pub(crate) fn record_dropped_requests(&self, client: &QueueClient) {
         self.update(client, |notice| notice.has_dropped = true);
     }
 
@@ -65,15 +65,14 @@ impl LossNotices {
         let notice = notices.get_mut(client)?;
         let mut messages = std::mem::take(&mut notice.messages);
         if std::mem::take(&mut notice.has_dropped) {
-            let dropped =
-                "earlier requests did not reach a replica, so that replica cannot determine the \
+            let dropped = "earlier requests did not reach a replica, so that replica cannot determine the \
                      hazards of any data set";
             messages.insert(0, dropped.to_owned());
         }
         (!messages.is_empty()).then(|| messages.join("; "))
     }
 
-    fn update(&self, client: &QueueClient, change: impl FnOnce(&mut Notice)) {
+    fn update(&self, client: &QueueClient, change: impl FnOnce(&mut ClientLosses)) {
         let mut notices = self.lock();
         if notices.len() > MAX_QUEUE_CLIENTS && !notices.contains_key(client) {
             notices.pop_first();
@@ -81,7 +80,7 @@ impl LossNotices {
         change(notices.entry(client.clone()).or_default());
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<QueueClient, Notice>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<QueueClient, ClientLosses>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

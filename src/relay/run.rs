@@ -33,7 +33,7 @@ use quorate_runtime::{
 use quorate_types::Millis;
 
 /// The interval of queue maintenance: enforcing limits, saving cursors and retrying after a write failure.
-const TICK: Duration = Duration::from_secs(1);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a shutdown waits for reachable replicas to drain the queue.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -170,7 +170,7 @@ impl Relay {
         let ticks = tokio::spawn({
             let (writer, saving) = (writer.clone(), origins.clone().keep_saved(config.folder.clone()));
             let ticking = async move {
-                let mut tick = tokio::time::interval(TICK);
+                let mut tick = tokio::time::interval(MAINTENANCE_INTERVAL);
                 loop {
                     tick.tick().await;
                     writer.tick();
@@ -222,8 +222,8 @@ impl Relay {
                 routes::STATUS,
                 get(async |State(insight): State<RelayStatusSource>| Json(insight.status())),
             )
-            .route(routes::LIVE, get(live))
-            .route(routes::READY, get(ready))
+            .route(routes::LIVE, get(serve_liveness))
+            .route(routes::READY, get(serve_readiness))
             .with_state(self.status_source.clone());
         self.status_source
             .endpoint
@@ -350,9 +350,9 @@ struct RelayLiveness {
     live: bool,
 }
 
-async fn live(State(insight): State<RelayStatusSource>) -> (StatusCode, Json<RelayLiveness>) {
+async fn serve_liveness(State(insight): State<RelayStatusSource>) -> (StatusCode, Json<RelayLiveness>) {
     let live = insight.writer.is_live();
-    (code(live), Json(RelayLiveness { live }))
+    (health_status_code(live), Json(RelayLiveness { live }))
 }
 
 #[derive(Serialize)]
@@ -363,14 +363,14 @@ struct RelayReadiness {
 
 /// Serves `/readyz`. The relay is ready if it accepts bodies. A replica that is down does not affect
 /// readiness, because its bodies are queued.
-async fn ready(State(insight): State<RelayStatusSource>) -> (StatusCode, Json<RelayReadiness>) {
+async fn serve_readiness(State(insight): State<RelayStatusSource>) -> (StatusCode, Json<RelayReadiness>) {
     let failure = insight.status().queue.trouble;
     let reasons: Vec<String> =
         failure.map(|failure| format!("the queue cannot be written: {failure}")).into_iter().collect();
     let ready = reasons.is_empty() && insight.writer.is_live();
-    (code(ready), Json(RelayReadiness { ready, reasons }))
+    (health_status_code(ready), Json(RelayReadiness { ready, reasons }))
 }
 
-const fn code(good: bool) -> StatusCode {
+const fn health_status_code(good: bool) -> StatusCode {
     if good { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
 }

@@ -27,7 +27,7 @@ use axum::{
 use tokio::{sync::watch, task::JoinSet, time::Instant};
 
 use crate::{
-    notices::LossNotices,
+    notices::UnreportedLosses,
     queue::{DeliveryOutcome, MAX_QUEUE_CLIENTS, QueueClient, QueueEntry, QueuedRequest, TakeLimits},
     run::RelayDestination,
     status::ReplicaReachability,
@@ -64,7 +64,7 @@ const MAX_HELD: usize = 64;
 const MAX_HELD_BYTES: u64 = 4 * 1024 * 1024;
 
 /// The timeout and size limit for a replica's response, which is normally a few bytes.
-pub(crate) const BOUNDS: ResponseLimits =
+pub(crate) const RESPONSE_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(10), body_bytes: 64 * 1024 };
 
 /// The interval at which a sender checks for expired bodies and logs changes in reachability.
@@ -116,7 +116,7 @@ pub(crate) struct SenderParts {
     pub(crate) client: HttpClient,
     pub(crate) breaker: SharedCircuitBreaker,
     pub(crate) state: SharedSenderState,
-    pub(crate) notices: LossNotices,
+    pub(crate) notices: UnreportedLosses,
     pub(crate) max_age: Millis,
     /// The shutdown signal. Once it is true, the sender sends what it can and does not wait for a replica
     /// that is down.
@@ -125,7 +125,7 @@ pub(crate) struct SenderParts {
 
 /// Runs a sender until the relay stops or the task is dropped.
 pub(crate) async fn run(parts: SenderParts) {
-    let durable = parts.writer.durable();
+    let durable = parts.writer.watch_durable_sequence();
     let ending = parts.shutdown.clone();
     let sender = ReplicaSender {
         parts,
@@ -172,7 +172,7 @@ struct ClientBackoff {
 }
 
 impl ClientBackoff {
-    fn is_due(&self) -> bool {
+    fn is_probe_due(&self) -> bool {
         self.probe.is_none() && Instant::now() >= self.next_try
     }
 }
@@ -189,13 +189,13 @@ impl ReplicaSender {
         let mut look = tokio::time::interval(CHECK_INTERVAL);
         let mut may_have_more = true;
         loop {
-            self.settle_too_old().await;
+            self.drop_expired_bodies().await;
             // Check this before reading the queue, so that a body committed in between triggers another read.
             if durable.has_changed().unwrap_or(false) {
                 durable.mark_unchanged();
                 may_have_more = true;
             }
-            let is_due = self.postponed.values().any(ClientBackoff::is_due);
+            let is_due = self.postponed.values().any(ClientBackoff::is_probe_due);
             if (may_have_more || is_due) && self.has_capacity() && Instant::now() >= self.next_read {
                 match self.take().await {
                     Ok(has_taken) => may_have_more = has_taken,
@@ -238,7 +238,8 @@ impl ReplicaSender {
     /// Takes more bodies from the queue, and returns whether there were any. Takes at most one body per
     /// client in backoff.
     async fn take(&mut self) -> Result<bool, QueueWriterError> {
-        let most = |(client, it): (&QueueClient, &ClientBackoff)| (client.clone(), usize::from(it.is_due()));
+        let most =
+            |(client, it): (&QueueClient, &ClientBackoff)| (client.clone(), usize::from(it.is_probe_due()));
         let of: BTreeMap<QueueClient, usize> = self.postponed.iter().map(most).collect();
         let wanted = TakeLimits { bodies: MAX_HELD, bytes: MAX_HELD_BYTES, of: of.clone() };
         let taken = self.parts.writer.take(self.parts.replica_index, wanted).await?;
@@ -260,7 +261,7 @@ impl ReplicaSender {
 
     /// Removes and returns the buffered bodies that match the predicate. If a removed body was the probe of a
     /// client in backoff, that client may send a new probe.
-    fn withdraw(&mut self, is_withdrawn: impl Fn(&QueueEntry) -> bool) -> Vec<QueueEntry> {
+    fn remove_buffered(&mut self, is_withdrawn: impl Fn(&QueueEntry) -> bool) -> Vec<QueueEntry> {
         if !self.held.iter().any(&is_withdrawn) {
             return Vec::new();
         }
@@ -274,9 +275,9 @@ impl ReplicaSender {
         withdrawn
     }
 
-    async fn settle_too_old(&mut self) {
+    async fn drop_expired_bodies(&mut self) {
         let oldest = wall_clock().minus(self.parts.max_age);
-        for body in self.withdraw(|body| body.at < oldest) {
+        for body in self.remove_buffered(|body| body.at < oldest) {
             self.settle(&body, DeliveryOutcome::TooOld).await;
         }
     }
@@ -293,7 +294,7 @@ impl ReplicaSender {
             let (client, address) = (self.parts.client.clone(), self.parts.replica.address.clone());
             let headers = headers(&body.kept, &self.parts.relay);
             self.sends.spawn(async move {
-                let attempt = attempt(&client, &address, headers, &body.kept).await;
+                let attempt = send_body(&client, &address, headers, &body.kept).await;
                 (body, attempt, in_flight)
             });
         }
@@ -310,11 +311,11 @@ impl ReplicaSender {
         match attempt {
             SendResult::Settled(outcome, status, response) => {
                 if body.kept.protocol == IngestProtocol::Lineage {
-                    self.parts.notices.note_response(&body.kept.speaker, body.sequence, &response);
+                    self.parts.notices.record_rejected_events(&body.kept.speaker, body.sequence, &response);
                 }
                 in_flight.succeeded();
                 has_more = self.postponed.remove(&body.kept.speaker).is_some();
-                self.note_served(body.kept.speaker.clone());
+                self.record_success(body.kept.speaker.clone());
                 if outcome == DeliveryOutcome::Refused {
                     self.parts.state.change(|view| view.last_error = Some(format!("it answered {status}")));
                 }
@@ -322,10 +323,10 @@ impl ReplicaSender {
             }
             SendResult::Throttled { why, asked } => {
                 in_flight.succeeded();
-                self.postpone(&body, asked);
+                self.back_off_client(&body, asked);
                 self.record_failure(why);
                 let client = &body.kept.speaker;
-                let held = self.withdraw(|other| other.kept.speaker == *client);
+                let held = self.remove_buffered(|other| other.kept.speaker == *client);
                 let sequences = held.iter().chain([&body]).map(|body| body.sequence).collect();
                 self.parts.writer.requeue(self.parts.replica_index, sequences).await;
                 // There is now capacity for other clients' bodies.
@@ -343,7 +344,7 @@ impl ReplicaSender {
         has_more
     }
 
-    fn note_served(&mut self, client: QueueClient) {
+    fn record_success(&mut self, client: QueueClient) {
         if self.served.len() > MAX_QUEUE_CLIENTS {
             self.served.clear();
         }
@@ -370,7 +371,7 @@ impl ReplicaSender {
 
     /// Starts or extends the backoff of a body's client. Requests that were in flight together count as one
     /// failure.
-    fn postpone(&mut self, body: &QueueEntry, asked: Duration) {
+    fn back_off_client(&mut self, body: &QueueEntry, asked: Duration) {
         let client = body.kept.speaker.clone();
         self.served.remove(&client);
         let is_known = self.postponed.contains_key(&client);
@@ -418,11 +419,16 @@ impl ReplicaSender {
     }
 }
 
-async fn attempt(client: &HttpClient, address: &str, headers: HeaderMap, kept: &QueuedRequest) -> SendResult {
+async fn send_body(
+    client: &HttpClient,
+    address: &str,
+    headers: HeaderMap,
+    kept: &QueuedRequest,
+) -> SendResult {
     let again = |why: String, asked| SendResult::Retry { why, asked };
     let body = Bytes::copy_from_slice(&kept.body);
     let address = address_for(address, kept.protocol);
-    match client.forward(&address, headers, body, BOUNDS).await {
+    match client.forward(&address, headers, body, RESPONSE_LIMITS).await {
         Ok(HttpResponse { status, body, .. }) if status.is_success() => {
             SendResult::Settled(DeliveryOutcome::Sent, status, body.into())
         }

@@ -24,7 +24,7 @@ use super::{
     endpoint::RelayEndpoint,
     heartbeats::SharedDeliveryState,
     queue::{QueueClient, QueueConfig, QueueRecovery, QueuedRequest, RelayQueue},
-    sender::BOUNDS,
+    sender::RESPONSE_LIMITS,
     writer::QueueWriter,
 };
 use quorate_api::listener::ListenerMetrics;
@@ -113,7 +113,7 @@ async fn serve_relay(relay: &Relay) -> String {
 }
 
 async fn post_json(endpoint: &str, body: &'static str) -> StatusCode {
-    let answer = HttpClient::new().post(endpoint, "application/json", body, BOUNDS).await;
+    let answer = HttpClient::new().post(endpoint, "application/json", body, RESPONSE_LIMITS).await;
     answer.expect("it answers").status
 }
 
@@ -126,14 +126,14 @@ async fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
     tokio::time::timeout(Duration::from_secs(90), wait).await.unwrap_or_else(|_| panic!("never {what}"));
 }
 
-async fn all_settled(relay: &Relay) {
+async fn wait_until_all_delivered(relay: &Relay) {
     let waiting = || relay.status().replicas.iter().any(|replica| replica.lag.bodies > 0);
     eventually("settled", || !waiting()).await;
 }
 
 async fn get(endpoint: &str, path: &str) -> (StatusCode, String) {
     let address = endpoint.replace("/v1/metrics", path);
-    let answer = HttpClient::new().get(&address, BOUNDS).await.expect("it answers");
+    let answer = HttpClient::new().get(&address, RESPONSE_LIMITS).await.expect("it answers");
     (answer.status, String::from_utf8(answer.body.to_vec()).expect("it is text"))
 }
 
@@ -153,10 +153,12 @@ async fn every_replica_gets_the_original_bytes_and_a_rejection_is_not_retried() 
         (header::CONTENT_TYPE, HeaderValue::from_static("application/json")),
         (header::CONTENT_ENCODING, HeaderValue::from_static("gzip")),
     ]);
-    let answer =
-        HttpClient::new().forward(&endpoint, headers, body.clone(), BOUNDS).await.expect("it answers");
+    let answer = HttpClient::new()
+        .forward(&endpoint, headers, body.clone(), RESPONSE_LIMITS)
+        .await
+        .expect("it answers");
     assert_eq!((answer.status, answer.body.as_ref()), (StatusCode::OK, b"{}".as_ref()));
-    all_settled(&relay).await;
+    wait_until_all_delivered(&relay).await;
     let status = relay.status();
     let of = |replica: &super::ReplicaStatus| (replica.sent, replica.refused, replica.retries);
     let counts: Vec<_> = status.replicas.iter().map(of).collect();
@@ -226,7 +228,7 @@ async fn bodies_of_every_protocol_go_to_their_own_path_also_after_a_restart() {
         }
         let address = endpoint.replace("/v1/metrics", path);
         let client = HttpClient::new();
-        let answer = client.forward(&address, headers, Bytes::copy_from_slice(body), BOUNDS).await;
+        let answer = client.forward(&address, headers, Bytes::copy_from_slice(body), RESPONSE_LIMITS).await;
         let answer = answer.expect("it answers");
         let reported = String::from_utf8_lossy(&answer.body).into_owned();
         assert_eq!(answer.status.as_u16(), status, "{path} {reported}");
@@ -239,7 +241,7 @@ async fn bodies_of_every_protocol_go_to_their_own_path_also_after_a_restart() {
         replicas: vec![RelayDestination { name: "r0".to_owned(), address: up }],
         ..config(directory.path(), [away])
     });
-    all_settled(&relay.expect("the directory is free again")).await;
+    wait_until_all_delivered(&relay.expect("the directory is free again")).await;
     let mut seen = seen.lock().expect("the lock is not poisoned").clone();
     seen.sort();
     let expected = [
@@ -284,7 +286,7 @@ async fn a_down_replica_does_not_delay_the_others_and_catches_up_after_a_restart
     let port = away.trim_start_matches("http://").trim_end_matches("/v1/metrics");
     let (_, late) = replica_at(TcpListener::bind(port).await.expect("it was free"), &[]).await;
     let relay = start(config(directory.path(), [away, up])).expect("the directory is free again");
-    all_settled(&relay).await;
+    wait_until_all_delivered(&relay).await;
     assert_eq!(
         (
             late.lock().expect("the lock is not poisoned").len(),
@@ -303,7 +305,8 @@ async fn invalid_bodies_are_rejected_immediately() {
     for (media_type, body, status) in
         [("application/json", "{", 400), ("text/plain", "{}", 415), ("application/x-protobuf", "{}", 400)]
     {
-        let answer = HttpClient::new().post(&endpoint, media_type, body, BOUNDS).await.expect("it answers");
+        let answer =
+            HttpClient::new().post(&endpoint, media_type, body, RESPONSE_LIMITS).await.expect("it answers");
         assert_eq!(answer.status, status, "{media_type}");
     }
     assert_eq!(post_json(&endpoint.replace("metrics", "traces"), "?").await, StatusCode::OK);
@@ -321,7 +324,7 @@ async fn the_relay_honors_retry_after() {
     let endpoint = serve_relay(&relay).await;
     let watch = Stopwatch::start();
     assert_eq!(post_json(&endpoint, "{}").await, StatusCode::OK);
-    all_settled(&relay).await;
+    wait_until_all_delivered(&relay).await;
     assert!(watch.elapsed() >= Millis::from_secs(1), "it came back after {:?}", watch.elapsed());
     assert_eq!(seen.lock().expect("the lock is not poisoned").len(), 2);
 }
@@ -349,7 +352,7 @@ async fn post_sample(endpoint: &str, source: &str, number: usize) {
     let body = format!(
         r#"{{"source":"{source}","samples":[{{"name":"m","at_ms":5,"value":{number},"kind":"gauge"}}]}}"#
     );
-    let answer = HttpClient::new().post(&address, "application/json", body, BOUNDS).await;
+    let answer = HttpClient::new().post(&address, "application/json", body, RESPONSE_LIMITS).await;
     assert_eq!(answer.expect("it answers").status, StatusCode::ACCEPTED);
 }
 
@@ -381,7 +384,7 @@ async fn a_throttled_source_does_not_block_others_and_loses_nothing() {
     let relay = start(config(directory.path(), [busy])).expect("the directory is free again");
     assert_eq!(relay.recovery().waiting, FLOOD as u64, "what the other source sent is settled");
     has_capacity.store(true, Relaxed);
-    all_settled(&relay).await;
+    wait_until_all_delivered(&relay).await;
     assert_eq!(relay.status().replicas[0].sent, FLOOD as u64);
     assert_eq!(taken.lock().expect("the lock is not poisoned").len(), FLOOD + 20);
 }
@@ -412,7 +415,7 @@ async fn bodies_that_expire_while_a_replica_is_down_are_dropped_and_counted() {
     for body in ["{}", "{ }"] {
         assert_eq!(post_json(&endpoint, body).await, StatusCode::OK);
     }
-    all_settled(&relay).await;
+    wait_until_all_delivered(&relay).await;
     let replica = &relay.status().replicas[0];
     assert_eq!((replica.sent, replica.dropped.age, replica.dropped.total()), (0, 2, 2));
 }
@@ -493,8 +496,10 @@ fn relay_with_faults(directory: &Path, fate: &InjectedDiskFaults, replica: Strin
 /// Posts a body, asserts that it is rejected with 429 and a 30 s `Retry-After`, and returns the response
 /// text.
 async fn post_expecting_rejection(endpoint: &str) -> String {
-    let answer =
-        HttpClient::new().post(endpoint, "application/json", "{}", BOUNDS).await.expect("it answers");
+    let answer = HttpClient::new()
+        .post(endpoint, "application/json", "{}", RESPONSE_LIMITS)
+        .await
+        .expect("it answers");
     assert_eq!(answer.status, StatusCode::TOO_MANY_REQUESTS);
     assert_eq!(answer.retry_after, Some(Duration::from_secs(30)));
     String::from_utf8_lossy(&answer.body).into_owned()
@@ -522,7 +527,7 @@ async fn a_full_disk_is_reported_to_the_client_and_writes_resume_when_space_is_f
     fate.full.store(false, Relaxed);
     eventually("writable again", || relay.status().queue.writable).await;
     assert_eq!(post_json(&endpoint, "{}").await, StatusCode::OK);
-    all_settled(&relay).await;
+    wait_until_all_delivered(&relay).await;
     assert_eq!(relay.status().replicas[0].sent, 2);
 }
 
@@ -543,7 +548,7 @@ async fn a_hung_disk_blocks_only_the_first_client_until_the_timeout() {
     fate.hangs.store(false, Relaxed);
     eventually("writable again", || relay.status().queue.writable).await;
     assert_eq!(post_json(&endpoint, "{ }").await, StatusCode::OK);
-    all_settled(&relay).await;
+    wait_until_all_delivered(&relay).await;
     assert_eq!(relay.status().replicas[0].sent, 2, "the body whose commit timed out is also sent");
 }
 
@@ -556,7 +561,7 @@ async fn a_body_waiting_for_the_disk_keeps_its_memory_permit_after_a_timeout() {
     let endpoint = serve_at(free_port().await, capacity.routes()).await;
     let large = || format!("{{{}}}", " ".repeat(5 * 1024));
     let post = async || {
-        let answer = HttpClient::new().post(&endpoint, "application/json", large(), BOUNDS).await;
+        let answer = HttpClient::new().post(&endpoint, "application/json", large(), RESPONSE_LIMITS).await;
         let answer = answer.expect("it answers");
         (answer.status, String::from_utf8_lossy(&answer.body).into_owned())
     };
@@ -614,7 +619,7 @@ async fn bodies_that_wait_together_share_a_sync() {
 async fn a_source_does_not_count_as_silent_while_its_relay_is_down() {
     const WINDOW: Millis = Millis::new(200);
     let parameters = Parameters::for_window(WINDOW);
-    let parameters = MonitorParameters::of(Rules::NEWEST, &parameters);
+    let parameters = MonitorParameters::from_cluster_parameters(Rules::NEWEST, &parameters);
     let (monitor, _) = task::spawn(Monitor::new(parameters, wall_clock()), wall_clock);
     let replica = serve_at(free_port().await, quorate_ingest::endpoint::routes(monitor.clone()).0).await;
     let directory = temp_directory();
@@ -622,7 +627,7 @@ async fn a_source_does_not_count_as_silent_while_its_relay_is_down() {
     let address = serve_relay(&relay).await.replace("/v1/metrics", "/v1/samples");
     let sample = json!({"name": "m", "at_ms": wall_clock(), "value": 1, "kind": "gauge"});
     let body = json!({"source": "etl", "samples": [sample]}).to_string();
-    HttpClient::new().post(&address, "application/json", body, BOUNDS).await.expect("it answers");
+    HttpClient::new().post(&address, "application/json", body, RESPONSE_LIMITS).await.expect("it answers");
     let unheard = async |window| {
         let closed = monitor.close(window).await.expect("it is open");
         closed.unseen.unheard.iter().any(|source| source.as_str() == "etl")
@@ -651,8 +656,10 @@ async fn an_exporter_gets_the_quota_warning_directly_and_through_a_relay() {
     const WINDOW: Millis = Millis::from_secs(10);
     let parameters = Parameters { series_limit: 1, ..Parameters::for_window(WINDOW) };
     let began = wall_clock();
-    let (monitor, _) =
-        task::spawn(Monitor::new(MonitorParameters::of(Rules::NEWEST, &parameters), began), wall_clock);
+    let (monitor, _) = task::spawn(
+        Monitor::new(MonitorParameters::from_cluster_parameters(Rules::NEWEST, &parameters), began),
+        wall_clock,
+    );
     let replica = serve_at(free_port().await, quorate_ingest::endpoint::routes(monitor.clone()).0).await;
     let directory = temp_directory();
     let relay = start(config(directory.path(), [replica.clone()])).expect("it starts");
@@ -661,8 +668,10 @@ async fn an_exporter_gets_the_quota_warning_directly_and_through_a_relay() {
             ["a", "b", "c"].map(|name| json!({"name": name, "at_ms": began, "value": 1, "kind": "gauge"}));
         let body = json!({"source": source, "samples": samples}).to_string();
         let address = endpoint.replace("/v1/metrics", "/v1/samples");
-        let answer =
-            HttpClient::new().post(&address, "application/json", body, BOUNDS).await.expect("it answers");
+        let answer = HttpClient::new()
+            .post(&address, "application/json", body, RESPONSE_LIMITS)
+            .await
+            .expect("it answers");
         let answer: Value = serde_json::from_slice(&answer.body).expect("it is JSON");
         answer["warning"].as_str().map(str::to_owned)
     };
@@ -685,7 +694,10 @@ async fn an_exporter_gets_the_quota_warning_directly_and_through_a_relay() {
 
 #[tokio::test]
 async fn lost_lineage_events_reach_the_replica_and_the_next_response_reports_them() {
-    let parameters = MonitorParameters::of(Rules::NEWEST, &Parameters::for_window(Millis::from_secs(10)));
+    let parameters = MonitorParameters::from_cluster_parameters(
+        Rules::NEWEST,
+        &Parameters::for_window(Millis::from_secs(10)),
+    );
     let (monitor, _) = task::spawn(Monitor::new(parameters, wall_clock()), wall_clock);
     let replica = serve_at(free_port().await, quorate_ingest::endpoint::routes(monitor).0).await;
     let directory = temp_directory();
@@ -696,9 +708,10 @@ async fn lost_lineage_events_reach_the_replica_and_the_next_response_reports_the
             "eventTime": time, "eventType": "START", "run": {"runId": "a"}, "job": {"namespace": "n", "name": "j"},
             "outputs": [{"namespace": "db", "name": "orders"}],
         });
-        let answer = HttpClient::new().post(&address, "application/json", event.to_string(), BOUNDS).await;
+        let answer =
+            HttpClient::new().post(&address, "application/json", event.to_string(), RESPONSE_LIMITS).await;
         let answer = answer.expect("it answers");
-        all_settled(&relay).await;
+        wait_until_all_delivered(&relay).await;
         (answer.status.as_u16(), String::from_utf8_lossy(&answer.body).into_owned())
     };
     let (status, text) = post("never").await;

@@ -136,7 +136,7 @@ impl QueueWriter {
     ) -> std::io::Result<(Self, QueueWriterThread)> {
         let (requests, inbox) = mpsc::channel(MAX_WAITING);
         let (status_sender, status) = watch::channel(queue.status());
-        let (durable_sender, durable) = watch::channel(queue.durable());
+        let (durable_sender, durable) = watch::channel(queue.newest_durable_sequence());
         let stalled = Arc::new(AtomicBool::new(false));
         let mut turns = WriterLoop {
             queue,
@@ -238,7 +238,7 @@ impl QueueWriter {
     }
 
     /// Returns a receiver for the sequence number of the newest durable body.
-    pub(crate) fn durable(&self) -> watch::Receiver<u64> {
+    pub(crate) fn watch_durable_sequence(&self) -> watch::Receiver<u64> {
         self.durable.clone()
     }
 
@@ -272,14 +272,14 @@ impl<D: Disk> WriterLoop<D> {
         while let Some(first) = self.inbox.blocking_recv() {
             let (committed, waiting) = self.process_batch(first);
             // Publish first, so that the status already includes a commit when it is acknowledged.
-            self.publish();
+            self.publish_status();
             for waiting in waiting {
                 // The client may have disconnected. Its body stays in the queue regardless.
                 let _ = waiting.send(committed.clone());
             }
         }
         self.queue.tick(wall_clock());
-        self.publish();
+        self.publish_status();
     }
 
     /// Handles one batch of requests. Returns the result of the commit and the channels to notify.
@@ -308,7 +308,8 @@ impl<D: Disk> WriterLoop<D> {
                 QueueRequest::GetProgress { sender, seen } => {
                     // Bodies committed in this batch have the same timestamp as the snapshot, and are not
                     // included in it.
-                    let (durable, clients) = (self.queue.durable(), self.queue.progress(sender));
+                    let (durable, clients) =
+                        (self.queue.newest_durable_sequence(), self.queue.progress(sender));
                     // The receiver may be gone if the relay is stopping.
                     let _ = seen.send(ReplicaProgress { at: now, durable, clients });
                 }
@@ -325,7 +326,7 @@ impl<D: Disk> WriterLoop<D> {
         (committed, waiting)
     }
 
-    fn publish(&self) {
+    fn publish_status(&self) {
         self.stalled.store(false, Relaxed);
         let before = self.status.send_replace(self.queue.status());
         match (&before.broken, &self.status.borrow().broken) {
@@ -342,7 +343,7 @@ impl<D: Disk> WriterLoop<D> {
                 %damage, "skipped an unreadable part of the queue; its bodies are lost and counted as damage"
             );
         }
-        let durable = self.queue.durable();
+        let durable = self.queue.newest_durable_sequence();
         self.durable.send_if_modified(|known| std::mem::replace(known, durable) != durable);
     }
 }

@@ -37,7 +37,7 @@ use self::{
     endorsements::{ConsensusRequestSender, OutgoingBatch},
     events::ReplicaEventEmitter,
     feed::FeedPublisher,
-    oversight::Oversight,
+    oversight::DrillAndHealthTracker,
     store::StoreHandle,
     windows::WindowCloser,
 };
@@ -113,7 +113,7 @@ pub(crate) struct ControlTask {
     status: watch::Sender<StatusSnapshot>,
     events: ReplicaEventEmitter,
     store: StoreHandle,
-    oversight: Oversight,
+    oversight: DrillAndHealthTracker,
     /// The consensus status, sampled periodically together with the peer links.
     consensus: watch::Receiver<ConsensusStatus>,
     links: LinkSender,
@@ -141,7 +141,7 @@ impl ControlTask {
         let (mut control, mut inputs) = around.into_control(cycle, feed);
         let height = recovered.height();
         control.replay(recovered).await;
-        control.events.ready(http, height);
+        control.events.emit_ready(http, height);
         let beat = ReportSchedule::check_interval(&control.cycle.state().genesis().parameters);
         let mut beats = tokio::time::interval(Duration::from_millis(beat.as_millis()));
         beats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -151,8 +151,8 @@ impl ControlTask {
                     Some(event) => if let Err(unreadable) = control.handle_consensus_event(event).await { return unreadable },
                     None => return ControlExit::ConsensusGone,
                 },
-                Some(submission) = inputs.submissions.next() => control.endorsements.order(submission).await,
-                (window, closed) = control.windows.next() => control.report(window, closed),
+                Some(submission) = inputs.submissions.next() => control.endorsements.submit_for_ordering(submission).await,
+                (window, closed) = control.windows.next() => control.report_window(window, closed),
                 _ = beats.tick() => control.tick().await,
                 () = wait_for_stop(&mut inputs.stop) => return ControlExit::Stopped,
             }
@@ -194,7 +194,7 @@ impl ControlTask {
         }
         self.set_replaying(false);
         if let Some(reported) = &reported {
-            self.cycle.report_again(reported, now);
+            self.cycle.resubmit_report_in_new_epoch(reported, now);
         }
         self.cycle.resubmit();
         self.execute_outputs().await;
@@ -216,7 +216,7 @@ impl ControlTask {
         let blockers = self.gate.blockers();
         self.status_builder.poll_components(&consensus, &links, store, blockers, self.cycle.state(), now);
         self.status_builder.update_dependencies(&self.outside, self.cycle.state(), now);
-        self.oversight.sync_precautions_and_faults(&self.cycle, &links, &self.endorsements).await;
+        self.oversight.sync_timeouts_and_faults(&self.cycle, &links, &self.endorsements).await;
         let vitals = self.oversight.measure(self.cycle.state(), &consensus, &links, now);
         self.status_builder.update_health(
             vitals,
@@ -224,21 +224,21 @@ impl ControlTask {
             blockers,
             self.cycle.state(),
         );
-        self.windows.close_due(now).await;
+        self.windows.close_due_windows(now).await;
         if self.gate.may_report() {
             self.cycle.tick(now);
         } else {
-            self.cycle.pass(now);
+            self.cycle.tick_without_signing(now);
         }
-        self.status_builder.set_reported(self.cycle.newest_report());
+        self.status_builder.set_reported_window(self.cycle.newest_report());
         self.publish();
     }
 
     /// Reports a window that the monitor has closed.
-    fn report(&mut self, window: WindowIndex, closed: Option<WindowResult>) {
+    fn report_window(&mut self, window: WindowIndex, closed: Option<WindowResult>) {
         let Some(WindowResult { summary, unseen, .. }) = closed else { return };
         self.status_builder.update_sources(&self.windows.sources(), self.windows.catalog());
-        self.published.publish_ingested_series(self.windows.unselected(), self.windows.catalog());
+        self.published.publish_ingested_series(self.windows.unselected_series(), self.windows.catalog());
         if !self.gate.may_report() {
             tracing::debug!(
                 target: LOG_TARGET,
@@ -249,7 +249,7 @@ impl ControlTask {
         }
         tracing::debug!(target: LOG_TARGET, %window, series = summary.series.len(), ?unseen, "reporting");
         let now = clock::wall_clock();
-        self.times.reported(window, now);
+        self.times.record_report(window, now);
         if unseen.is_empty() {
             self.status_builder.set_complete_window(window);
         }
@@ -263,16 +263,16 @@ impl ControlTask {
             ConsensusEvent::Committed(committed) => self.commit(&committed).await,
             ConsensusEvent::Endorsement { from, endorsement } => {
                 if let Err(error) = self.cycle.receive(from, endorsement) {
-                    self.status_builder.bad_signature(from, &error, clock::wall_clock());
+                    self.status_builder.raise_bad_signature_alarm(from, &error, clock::wall_clock());
                     self.endorsements.report_invalid_endorsement(from).await;
                 }
             }
-            ConsensusEvent::Evidence(evidence) => self.cycle.accuse(*evidence),
+            ConsensusEvent::Evidence(evidence) => self.cycle.submit_evidence(*evidence),
             ConsensusEvent::PeerConnected(peer) => {
                 self.endorsements.resend_endorsements(peer, &self.cycle).await;
             }
             ConsensusEvent::Stable(stable) => {
-                self.events.checkpoint(stable.height(), stable.checkpoint().state.root());
+                self.events.emit_checkpoint(stable.height(), stable.checkpoint().state.root());
                 if self.ended == Some(stable.height()) {
                     return Err(ControlExit::Epoch);
                 }
@@ -295,7 +295,7 @@ impl ControlTask {
         let interval = self.cycle.state().genesis().parameters.checkpoint_interval;
         self.ended = self.cycle.state().next_root().map(|_| height);
         if self.ended.is_some() || height.number().is_multiple_of(interval) {
-            let ends = self.cycle.end_with(committed);
+            let ends = self.cycle.epoch_end_at_block(committed);
             self.endorsements.submit_checkpoint(height, &self.cycle, self.installed, ends).await;
         }
     }
@@ -314,14 +314,14 @@ impl ControlTask {
                 CycleOutput::Endorse(endorsement) => leaving.endorse(endorsement),
                 CycleOutput::Submit(command) => leaving.submit(command),
                 CycleOutput::PlanCertified(plan) => {
-                    self.times.certified(plan.document().seq, clock::wall_clock());
-                    self.events.certified(&plan);
+                    self.times.record_certification(plan.document().seq, clock::wall_clock());
+                    self.events.emit_plan_certified(&plan);
                 }
                 CycleOutput::HeadCertified(head) => heads.push(head),
                 CycleOutput::AdviceCertified { policy, advice: certified } => {
                     advice.push((policy, certified));
                 }
-                CycleOutput::Alarm(alarm) => self.alarm(&alarm),
+                CycleOutput::Alarm(alarm) => self.raise_alarm(&alarm),
             }
         }
         if self.replaying {
@@ -330,7 +330,7 @@ impl ControlTask {
         leaving
             .commands()
             .iter()
-            .for_each(|command| self.oversight.pace.submitted(command, clock::wall_clock()));
+            .for_each(|command| self.oversight.pace.record_submission(command, clock::wall_clock()));
         // A certificate contains this replica's signature, which must not be published before its journal
         // record is durable.
         let is_awaited = !heads.is_empty() || !advice.is_empty();
@@ -342,9 +342,9 @@ impl ControlTask {
                 self.store.push_head(&head);
             }
             self.status_builder.record_head(head.document());
-            self.feed.head(*head);
+            self.feed.publish_head(*head);
         }
-        advice.into_iter().for_each(|(policy, advice)| self.feed.advice(&policy, *advice));
+        advice.into_iter().for_each(|(policy, advice)| self.feed.publish_advice(&policy, *advice));
         if changed && !self.replaying {
             self.publish();
         }
@@ -359,15 +359,15 @@ impl ControlTask {
         self.times.record_changes(changes, now);
         let since_close = |cycle| self.times.since_close(cycle, now);
         for change in changes {
-            self.metrics.changed(change);
+            self.metrics.record_change(change);
             if let FoldChange::PlanLogged(plan) = change {
                 // Skip the latency metric while catching up, because the plan was logged by the other
                 // replicas long before.
                 if !self.replaying && !self.consensus.borrow().is_behind() {
-                    self.metrics.plan_took(since_close(plan.document().seq));
+                    self.metrics.record_plan_latency(since_close(plan.document().seq));
                 }
             } else if let FoldChange::PoliciesChanged(change) = change {
-                self.metrics.drop_removed(&change.targets, state.genesis());
+                self.metrics.drop_removed_targets(&change.targets, state.genesis());
                 self.windows.apply_policies(state);
                 self.gate.update_clock_tolerance(state.genesis());
                 self.status_builder.update_parameters(state.genesis());
@@ -390,17 +390,17 @@ impl ControlTask {
 
     /// Passes the cycle's findings and plans to each component.
     fn on_decision(&mut self, decided: &CycleResult) {
-        self.times.decided(decided, clock::wall_clock());
+        self.times.record_decision(decided, clock::wall_clock());
         self.status_builder.update_blocked_policies(&decided.report, &self.cycle);
         if let Some(bundle) = &decided.bundle {
             self.feed.add_bundle(bundle);
         }
-        self.events.plans_derived(decided);
+        self.events.emit_plans_derived(decided);
     }
 
-    fn alarm(&mut self, alarm: &CycleAlarm) {
+    fn raise_alarm(&mut self, alarm: &CycleAlarm) {
         let by = self.status_builder.raise_alarm(alarm, self.me, clock::wall_clock());
-        self.events.alarm(&by, alarm);
+        self.events.emit_alarm(&by, alarm);
     }
 
     /// Handles divergence from the certified state: raises an alarm and stops endorsing until that state is
@@ -414,9 +414,9 @@ impl ControlTask {
         tracing::error!(
             target: LOG_TARGET, %height, %certified, %own, "this replica's state differs from the certified state"
         );
-        self.gate.diverge(height);
+        self.gate.record_divergence(height);
         self.status_builder.raise_divergence_alarm(detail.clone(), self.me, clock::wall_clock());
-        self.events.diverged(detail);
+        self.events.emit_divergence_alarm(detail);
         self.publish();
     }
 
@@ -435,7 +435,7 @@ impl ControlTask {
         self.gate.state_installed();
         self.on_state_restored();
         self.store.restart_above(height);
-        self.events.installed(height, state);
+        self.events.emit_state_installed(height, state);
         self.publish();
         Ok(())
     }
@@ -455,13 +455,13 @@ impl ControlTask {
 
     /// Updates which endorsements the cycle must withhold, then publishes the status.
     fn publish(&mut self) {
-        self.cycle.withhold(self.gate.withheld());
+        self.cycle.withhold(self.gate.withheld_endorsements());
         self.publish_status();
     }
 
     /// Publishes the status, then emits the buffered events.
     fn publish_status(&mut self) {
-        self.status_builder.update_rejections(self.published.refused());
+        self.status_builder.update_rejections(self.published.refused_documents());
         self.status.send_if_modified(|shown| self.status_builder.publish_into(shown));
         self.events.flush();
     }

@@ -18,7 +18,7 @@ use axum::{
 use std::{collections::BTreeMap, time::Duration};
 use tokio::sync::watch;
 
-use crate::pace::{DRILL_BASELINE_PERIOD, PaceLog};
+use crate::pace::{DRILL_BASELINE_PERIOD, PerformanceHistory};
 use quorate_api::status::{DrillMeasurements, DrillReport};
 use quorate_consensus_io::{task::InjectedFaults, transport::LinksStatus};
 use quorate_knowledge::conduct::{DrillFault, DrillRecord};
@@ -43,7 +43,12 @@ pub(crate) struct LocalDrill {
 }
 
 impl LocalDrill {
-    pub(crate) fn start(me: ReplicaIndex, record: DrillRecord, pace: &PaceLog, now: UnixMillis) -> Self {
+    pub(crate) fn start(
+        me: ReplicaIndex,
+        record: DrillRecord,
+        pace: &PerformanceHistory,
+        now: UnixMillis,
+    ) -> Self {
         let (before, during) =
             (pace.summarize(now.minus(DRILL_BASELINE_PERIOD)..now), DrillMeasurements::default());
         let report = DrillReport { request: record.request, is_over: false, ended_for: None, before, during };
@@ -64,7 +69,7 @@ impl LocalDrill {
         elapsed: Millis,
         ordered: Option<&DrillRecord>,
         (links, agreed, window): (&LinksStatus, Option<UnixMillis>, Millis),
-        pace: &PaceLog,
+        pace: &PerformanceHistory,
     ) {
         if self.report.is_over {
             return;
@@ -149,7 +154,7 @@ pub(crate) fn reject_during_drill(endpoint: Router, failure: watch::Receiver<Opt
 #[cfg(test)]
 mod tests {
     use super::LocalDrill;
-    use crate::pace::PaceLog;
+    use crate::pace::PerformanceHistory;
     use quorate_consensus_io::transport::{LinkStatus, LinksStatus};
     use quorate_knowledge::conduct::{Drill, DrillFault, DrillRecord};
     use quorate_types::{Digest, Millis, ReplicaIndex, UnixMillis};
@@ -166,7 +171,7 @@ mod tests {
             lasts_ms: Millis::from_secs(60),
         };
         let record = DrillRecord { request: Digest::ZERO, drill, began_ms: UnixMillis::ZERO, end: None };
-        let pace = PaceLog::default();
+        let pace = PerformanceHistory::default();
         let mut local = LocalDrill::start(ReplicaIndex::new(me), record.clone(), &pace, UnixMillis::ZERO);
         let troubled = (0..120).filter(|second| {
             let (is_up, received_frames) = r2(*second);

@@ -12,7 +12,9 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-use crate::{ReplicaError, control::ControlRecoveryData, first_start::is_missing, storing::PreviousEpoch};
+use crate::{
+    ReplicaError, control::ControlRecoveryData, first_start::is_journal_missing, storing::PreviousEpoch,
+};
 use quorate_consensus::{
     CheckpointRecord, Config, HistoryOpenError, RecoveredHistory, SnapshotId, ViewTimes,
 };
@@ -60,7 +62,7 @@ impl EpochHistory {
                 Ok(bytes) => {
                     epochs
                         .chain
-                        .follow(&bytes, EpochProgress::default())
+                        .advance_epoch(&bytes, EpochProgress::default())
                         .map_err(|error| ReplicaError::Ending { path, error })?;
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(epochs),
@@ -76,9 +78,12 @@ impl EpochHistory {
     }
 
     /// Returns the epoch history that is served to peers still in an earlier epoch.
-    pub(crate) fn past(&self) -> PastEpochs {
-        let endings =
-            self.chain.endings().iter().map(|(epoch, bytes)| (*epoch, Bytes::copy_from_slice(bytes)));
+    pub(crate) fn past_epochs(&self) -> PastEpochs {
+        let endings = self
+            .chain
+            .epoch_end_proofs()
+            .iter()
+            .map(|(epoch, bytes)| (*epoch, Bytes::copy_from_slice(bytes)));
         PastEpochs { endings: endings.collect(), members: self.chain.former_members() }
     }
 
@@ -92,7 +97,8 @@ impl EpochHistory {
         progress: EpochProgress,
     ) -> Result<(), ReplicaError> {
         let (path, mut next) = (self.ending_file(), self.chain.clone());
-        next.follow(ending, progress).map_err(|error| ReplicaError::Ending { path: path.clone(), error })?;
+        next.advance_epoch(ending, progress)
+            .map_err(|error| ReplicaError::Ending { path: path.clone(), error })?;
         replace_file(&path, ending).map_err(|error| ReplicaError::Unreadable { path, error })?;
         self.chain = next;
         Ok(())
@@ -126,7 +132,7 @@ impl EpochHistory {
             let cycle_config =
                 self.chain.cycle_config(epoch, genesis, key).ok_or(ReplicaError::Left { epoch })?;
             let directory = self.journal(epoch);
-            if first_start != Some(epoch) && is_missing(&directory) {
+            if first_start != Some(epoch) && is_journal_missing(&directory) {
                 return Ok(None);
             }
             let (mut opened, mut remembered) = open_journal(core_config(&cycle_config), &directory)?;
@@ -136,7 +142,8 @@ impl EpochHistory {
                 (opened, remembered) = open_journal(core_config(&cycle_config), &directory)?;
                 remembered.reported = reported;
             }
-            let Some(ending) = remembered.base.as_ref().and_then(EpochEndProof::of) else {
+            let Some(ending) = remembered.base.as_ref().and_then(EpochEndProof::from_checkpoint_record)
+            else {
                 if cycle_config.genesis.rules.suspects_before_view_changes() {
                     opened.enable_suspicions();
                 }
@@ -145,7 +152,7 @@ impl EpochHistory {
                 let opened = if cycle_config.genesis.rules.allows_outlines_and_checksums() {
                     opened
                 } else {
-                    opened.keeping_formats_1()
+                    opened.restrict_to_format_1()
                 };
                 return Ok(Some(EnteredEpoch { cycle_config, opened, remembered }));
             };
@@ -177,10 +184,10 @@ impl EpochHistory {
         let is_report = |seal: &&SigningRecord| is_same && matches!(seal, SigningRecord::Report { .. });
         let reported = remembered.seals.iter().rev().find(is_report).cloned();
         let Some(origin) = seat.committee.origin() else { return Ok(None) };
-        let ended = state_at(origin.height, before, &remembered)?.snapshot_in_chunks().ok();
-        if let Some(state) = ended.filter(|state| state.id() == SnapshotId::of_origin(origin)) {
+        let ended = rebuild_cycle_at(origin.height, before, &remembered)?.snapshot_in_chunks().ok();
+        if let Some(state) = ended.filter(|state| state.id() == SnapshotId::from_origin(origin)) {
             task::init_journal(core_config(seat), &self.journal(epoch), random_salt()?, state)?;
-            self.remove_old(epoch);
+            self.remove_old_journal(epoch);
         }
         Ok(reported)
     }
@@ -204,7 +211,7 @@ impl EpochHistory {
 
     /// Removes the journal from two epochs ago. The previous epoch's journal is kept so that the current
     /// epoch can be initialized again.
-    fn remove_old(&self, started: Epoch) {
+    fn remove_old_journal(&self, started: Epoch) {
         let old = started.previous().and_then(Epoch::previous).filter(|old| *old > Epoch::ZERO);
         let Some(path) = old.map(|old| self.journal(old)).filter(|path| path.exists()) else { return };
         if let Err(error) = fs::remove_dir_all(&path) {
@@ -218,7 +225,7 @@ impl EpochHistory {
 
 /// Rebuilds the control cycle as of the block at `height`, or as of the journal's newest block if that is
 /// lower.
-pub(crate) fn state_at(
+pub(crate) fn rebuild_cycle_at(
     height: Height,
     seat: CycleConfig,
     remembered: &ControlRecoveryData,

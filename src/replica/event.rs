@@ -7,7 +7,9 @@ use std::fmt;
 
 use quorate_consensus::certify::{EndorsementSubject, SubjectKind};
 use quorate_cycle::CycleAlarm;
-use quorate_documents::{finding::Symptom, genesis::some_names, plan::DesiredState, receipt::ReceiptOutcome};
+use quorate_documents::{
+    finding::Symptom, genesis::format_truncated_names, plan::DesiredState, receipt::ReceiptOutcome,
+};
 use quorate_knowledge::{conduct::ConductFact, evidence::EvidenceKind};
 use quorate_types::{CycleNumber, Digest, Epoch, Height, TargetId, UnixMillis, WindowIndex};
 
@@ -254,7 +256,7 @@ pub fn finding_details(symptom: &str, observed: Option<&str>, against: Option<&s
 
 /// Returns a human-readable description of an alarm.
 #[must_use]
-pub(crate) fn describe(alarm: &CycleAlarm) -> String {
+pub(crate) fn describe_alarm(alarm: &CycleAlarm) -> String {
     let name = |subject: &EndorsementSubject| match subject.kind {
         SubjectKind::Plan => format!("plan {} for {}", subject.number, subject.of),
         SubjectKind::Head => format!("head {} of shard {}", subject.number, subject.of),
@@ -337,7 +339,7 @@ impl fmt::Display for ReplicaEvent {
                 match targets.as_slice() {
                     [] => {}
                     [target] => write!(f, ", target {target} changed")?,
-                    more => write!(f, ", targets {} changed", some_names(more))?,
+                    more => write!(f, ", targets {} changed", format_truncated_names(more))?,
                 }
                 write!(f, ", signed by {signers}")
             }
@@ -364,7 +366,7 @@ mod tests {
     use super::finding_details;
 
     #[test]
-    fn a_finding_does_not_claim_to_clear_at_the_bound_that_started_it() {
+    fn finding_details_describe_the_compared_value_in_neutral_words() {
         assert_eq!(finding_details("threshold", Some("50"), Some("30")), ": 50, compared with 30");
         assert_eq!(finding_details("absence", None, Some("30")), ": no activity for longer than 30 s");
     }

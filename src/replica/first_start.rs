@@ -17,7 +17,7 @@ use quorate_types::{Epoch, PublicKey};
 const STARTED_FILE: &str = "started";
 
 /// Returns whether a directory holds no trace of a journal. An unreadable one is reported when it is opened.
-pub(crate) fn is_missing(journal: &Path) -> bool {
+pub(crate) fn is_journal_missing(journal: &Path) -> bool {
     match fs::read_dir(journal) {
         Ok(entries) => !entries.flatten().any(|entry| {
             entry.file_name() == JOURNAL_MARKER_FILE
@@ -28,16 +28,19 @@ pub(crate) fn is_missing(journal: &Path) -> bool {
 }
 
 /// Checks that the replica has not run in the newest epoch, whose journal is missing.
-pub(crate) async fn check(config: &ReplicaConfig, member: &Membership) -> Result<(), ReplicaError> {
+pub(crate) async fn check_first_start(
+    config: &ReplicaConfig,
+    member: &Membership,
+) -> Result<(), ReplicaError> {
     check_record(config, member)?;
     let Some(peers) = peers_confirming_earlier_run(config, member).await else { return Ok(()) };
     // Record this locally, because the peers lose this information when they restart.
-    record(&config.data_dir, member.epochs.chain.epoch(), member.key.public())?;
+    record_start(&config.data_dir, member.epochs.chain.epoch(), member.key.public())?;
     Err(journal_missing(member, format!("its peers {}", peers.join(", "))))
 }
 
-/// Checks that the replica has not run in the newest epoch, like [`check`], but uses only the local record of
-/// its starts and does not ask peers.
+/// Checks that the replica has not run in the newest epoch, like [`check_first_start`], but uses only the
+/// local record of its starts and does not ask peers.
 pub(crate) fn check_record(config: &ReplicaConfig, member: &Membership) -> Result<(), ReplicaError> {
     if last_started_epoch(&config.data_dir, member.key.public())? < member.epochs.chain.epoch() {
         return Ok(());
@@ -51,7 +54,7 @@ fn journal_missing(member: &Membership, shown_by: String) -> ReplicaError {
 }
 
 /// Records durably that the replica has run in this epoch.
-pub(crate) fn record(data_dir: &Path, epoch: Epoch, key: PublicKey) -> Result<(), ReplicaError> {
+pub(crate) fn record_start(data_dir: &Path, epoch: Epoch, key: PublicKey) -> Result<(), ReplicaError> {
     if last_started_epoch(data_dir, key)? >= epoch {
         return Ok(());
     }

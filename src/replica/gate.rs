@@ -52,7 +52,7 @@ impl Gate {
     ) {
         let lag = stored.map_or(0, |stored| consensus.height.number().saturating_sub(stored.number()));
         self.blockers.holds_plans = lag > self.store_lag_max;
-        self.blockers.clock_off_ms = clock_off(links, self.quorum, self.clock_tolerance);
+        self.blockers.clock_off_ms = excessive_clock_offset(links, self.quorum, self.clock_tolerance);
         self.blockers.is_silent = consensus.forgotten.is_some() || !consensus.key_in_use.is_empty();
     }
 
@@ -63,7 +63,7 @@ impl Gate {
     }
 
     /// Records that a quorum certified a different state at this height.
-    pub(crate) const fn diverge(&mut self, height: Height) {
+    pub(crate) const fn record_divergence(&mut self, height: Height) {
         self.blockers.diverged = Some(height);
     }
 
@@ -93,7 +93,7 @@ impl Gate {
     }
 
     /// Returns which kinds of documents the control cycle must not sign.
-    pub(crate) const fn withheld(&self) -> WithheldEndorsements {
+    pub(crate) const fn withheld_endorsements(&self) -> WithheldEndorsements {
         if self.blockers.is_silent || self.blockers.diverged.is_some() {
             WithheldEndorsements::Everything
         } else if self.blockers.holds_plans {
@@ -106,7 +106,7 @@ impl Gate {
 
 /// Returns this clock's offset from the median of all known clocks, its own included, if that exceeds the
 /// tolerance. Returns `None` while fewer than a quorum of clocks are known.
-fn clock_off(links: &LinksStatus, quorum: usize, tolerance: Millis) -> Option<i64> {
+fn excessive_clock_offset(links: &LinksStatus, quorum: usize, tolerance: Millis) -> Option<i64> {
     let mut ahead: Vec<i64> = links.peers.iter().filter_map(|link| link.clock_ahead_ms).collect();
     ahead.push(0);
     if ahead.len() < quorum || ahead.len() < 2 {
@@ -119,7 +119,7 @@ fn clock_off(links: &LinksStatus, quorum: usize, tolerance: Millis) -> Option<i6
 
 #[cfg(test)]
 mod tests {
-    use super::{Gate, clock_off};
+    use super::{Gate, excessive_clock_offset};
     use quorate_consensus_io::{
         task::ConsensusStatus,
         transport::{LinkStatus, LinksStatus},
@@ -151,7 +151,7 @@ mod tests {
             GateInput::KeyInUse => consensus.key_in_use = vec![ReplicaIndex::new(1)],
             GateInput::Stored(height) => stored = Some(Height::new(height)),
             GateInput::AwaitState => return gate.await_state(),
-            GateInput::Diverge => return gate.diverge(Height::new(64)),
+            GateInput::Diverge => return gate.record_divergence(Height::new(64)),
             GateInput::Install => return gate.state_installed(),
         }
         gate.observe(&consensus, &links(&[Some(ahead); 3]), stored);
@@ -183,7 +183,7 @@ mod tests {
             let mut gate = Gate::new(3, Millis::from_secs(2), 10);
             steps.iter().for_each(|step| apply(&mut gate, *step));
             assert_eq!([gate.may_fold(), gate.may_report(), gate.may_store()], *allowed, "{steps:?}");
-            assert_eq!(gate.withheld(), *withheld, "{steps:?}");
+            assert_eq!(gate.withheld_endorsements(), *withheld, "{steps:?}");
         }
     }
 
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_is_off_when_a_quorums_median_is_further_than_the_tolerance() {
+    fn a_clock_is_off_when_it_differs_from_the_quorum_median_by_more_than_the_tolerance() {
         // Each case has the peers' offsets from the local clock, and the expected local offset from the
         // median.
         let cases: [(&[Option<i64>], Option<i64>); 5] = [
@@ -207,7 +207,7 @@ mod tests {
             (&[Some(90_000), None, None], None),
         ];
         for (ahead, expected) in cases {
-            assert_eq!(clock_off(&links(ahead), 3, Millis::from_secs(2)), expected, "{ahead:?}");
+            assert_eq!(excessive_clock_offset(&links(ahead), 3, Millis::from_secs(2)), expected, "{ahead:?}");
         }
     }
 }

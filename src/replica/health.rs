@@ -16,7 +16,10 @@ use quorate_api::{
 
 /// Returns the router for `GET /livez` and `GET /readyz`.
 pub fn router(status: watch::Receiver<StatusSnapshot>) -> Router {
-    Router::new().route(routes::LIVE, get(live)).route(routes::READY, get(ready)).with_state(status)
+    Router::new()
+        .route(routes::LIVE, get(serve_liveness))
+        .route(routes::READY, get(serve_readiness))
+        .with_state(status)
 }
 
 #[cfg(test)]
@@ -37,10 +40,10 @@ struct Live {
     live: bool,
 }
 
-async fn live(State(status): State<watch::Receiver<StatusSnapshot>>) -> (StatusCode, Json<Live>) {
+async fn serve_liveness(State(status): State<watch::Receiver<StatusSnapshot>>) -> (StatusCode, Json<Live>) {
     // The core holds the sender for as long as it runs.
     let live = status.has_changed().is_ok();
-    (code(live), Json(Live { live }))
+    (health_status_code(live), Json(Live { live }))
 }
 
 #[derive(Serialize)]
@@ -50,13 +53,13 @@ struct Ready {
     reasons: Vec<NotReady>,
 }
 
-async fn ready(State(status): State<watch::Receiver<StatusSnapshot>>) -> (StatusCode, Json<Ready>) {
+async fn serve_readiness(State(status): State<watch::Receiver<StatusSnapshot>>) -> (StatusCode, Json<Ready>) {
     let reasons = status.borrow().not_ready.clone();
     let ready = reasons.is_empty() && status.has_changed().is_ok();
-    (code(ready), Json(Ready { ready, reasons }))
+    (health_status_code(ready), Json(Ready { ready, reasons }))
 }
 
-const fn code(good: bool) -> StatusCode {
+const fn health_status_code(good: bool) -> StatusCode {
     if good { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
 }
 

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use crate::{EpochHistory, ReplicaError, membership::read_first_root};
 use quorate_config::{ReplicaConfig, key_file::read_secret_key};
-use quorate_consensus_io::transport::{ask_how_it_ended, serve_endings};
+use quorate_consensus_io::transport::{fetch_epoch_end_proof, serve_endings};
 use quorate_runtime::{durable::replace_file, http::server};
 use quorate_types::{Epoch, SecretKey};
 
@@ -41,8 +41,13 @@ pub async fn hand_over(config: &ReplicaConfig) -> Result<(), ReplicaError> {
     let serving = async {
         match server::listen(config.listen).await {
             Ok(listener) => {
-                serve_endings(epochs.roots().newest().committee().clone(), &key, listener, epochs.past())
-                    .await
+                serve_endings(
+                    epochs.roots().newest().committee().clone(),
+                    &key,
+                    listener,
+                    epochs.past_epochs(),
+                )
+                .await
             }
             // The replacement replica may already be using the address.
             Err(error) => {
@@ -68,7 +73,10 @@ async fn wait_for_next_committee(epochs: &EpochHistory, secret: &SecretKey) {
         let name = format!("{index} at {address}");
         awaited.insert(name.clone());
         started.spawn(async move {
-            while !matches!(ask_how_it_ended(cluster, ended, &secret, (key, &address)).await, Ok(Some(_))) {
+            while !matches!(
+                fetch_epoch_end_proof(cluster, ended, &secret, (key, &address)).await,
+                Ok(Some(_))
+            ) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             name

@@ -6,12 +6,12 @@ use std::{fs, path::PathBuf, time::Duration};
 
 use crate::{
     ReplicaError,
-    epochs::{EnteredEpoch, EpochHistory, state_at},
+    epochs::{EnteredEpoch, EpochHistory, rebuild_cycle_at},
     first_start,
 };
 use quorate_config::{GenesisDefaults, PolicyFile, ReplicaConfig, key_file::read_secret_key};
 use quorate_consensus::ClosingStatement;
-use quorate_consensus_io::transport::ask_how_it_ended;
+use quorate_consensus_io::transport::fetch_epoch_end_proof;
 use quorate_cycle::{EpochProgress, EpochRole};
 use quorate_documents::{
     genesis::Genesis,
@@ -85,7 +85,7 @@ impl Participation {
         genesis.check().map_err(|error| ReplicaError::Genesis { path, error })?;
         let key = read_secret_key(&config.key_file)?;
         let epochs = EpochHistory::read(&config.data_dir, root)?;
-        if let Some(member) = Membership::of(&epochs, &genesis, &key) {
+        if let Some(member) = Membership::in_newest_epoch(&epochs, &genesis, &key) {
             return Ok(Self::Member(Box::new(member)));
         }
         if epochs.chain.role(&key.public()) == EpochRole::Former {
@@ -138,7 +138,8 @@ impl Membership {
         if opened.committed_height() == Height::ZERO {
             return Err(cannot("no block was committed in this epoch; create the cluster again"));
         }
-        let state = state_at(opened.committed_height(), cycle_config, &remembered)?.snapshot_in_chunks();
+        let state =
+            rebuild_cycle_at(opened.committed_height(), cycle_config, &remembered)?.snapshot_in_chunks();
         let state = state.map_err(|_| cannot("its state is too large to transfer to other replicas"))?;
         let closing = opened.close(state.id())?;
         closing.ok_or_else(|| cannot("its journal was lost, so it has no record of what it signed"))
@@ -150,14 +151,14 @@ impl Membership {
         let mut checked = None;
         loop {
             if let Some(entered) = self.open(checked)? {
-                first_start::record(
+                first_start::record_start(
                     &config.data_dir,
                     entered.cycle_config.committee.epoch(),
                     self.key.public(),
                 )?;
                 return Ok(entered);
             }
-            first_start::check(config, self).await?;
+            first_start::check_first_start(config, self).await?;
             checked = Some(self.epochs.chain.epoch());
         }
     }
@@ -165,11 +166,11 @@ impl Membership {
     fn open(&mut self, first_start: Option<Epoch>) -> Result<Option<EnteredEpoch>, ReplicaError> {
         let entered = self.epochs.enter(&self.genesis, &self.key, first_start)?;
         let left = ReplicaError::Left { epoch: self.epochs.chain.epoch() };
-        *self = Self::of(&self.epochs, &self.genesis, &self.key).ok_or(left)?;
+        *self = Self::in_newest_epoch(&self.epochs, &self.genesis, &self.key).ok_or(left)?;
         Ok(entered)
     }
 
-    fn of(epochs: &EpochHistory, genesis: &Genesis, key: &SecretKey) -> Option<Self> {
+    fn in_newest_epoch(epochs: &EpochHistory, genesis: &Genesis, key: &SecretKey) -> Option<Self> {
         let root = VerifiedRoot::clone(epochs.roots().newest());
         let me = root.committee().index_of(&key.public())?;
         Some(Self { root, genesis: genesis.clone(), me, key: key.clone(), epochs: epochs.clone() })
@@ -188,7 +189,7 @@ impl PendingMember {
             for (key, address) in &self.others {
                 let newest = self.epochs.roots().newest().committee();
                 let (cluster, epoch) = (newest.cluster(), newest.epoch());
-                let answer = match ask_how_it_ended(cluster, epoch, &self.key, (*key, address)).await {
+                let answer = match fetch_epoch_end_proof(cluster, epoch, &self.key, (*key, address)).await {
                     Ok(answer) => answer,
                     Err(error) => {
                         if reported.is_none() {
@@ -210,7 +211,7 @@ impl PendingMember {
                     Some(Err(error)) => return Err(error),
                     None => {}
                 }
-                if let Some(member) = Membership::of(&self.epochs, &self.genesis, &self.key) {
+                if let Some(member) = Membership::in_newest_epoch(&self.epochs, &self.genesis, &self.key) {
                     return Ok(member);
                 }
             }
@@ -223,7 +224,7 @@ impl PendingMember {
 
 pub(crate) fn read_first_root(config: &ReplicaConfig) -> Result<VerifiedRoot, ReplicaError> {
     let path = config.root_file.clone();
-    VerifiedRoot::first(&read(&path)?).map_err(|error| ReplicaError::Root { path, error })
+    VerifiedRoot::verify_first(&read(&path)?).map_err(|error| ReplicaError::Root { path, error })
 }
 
 fn read(path: &PathBuf) -> Result<Vec<u8>, ReplicaError> {

@@ -132,7 +132,7 @@ impl Metrics {
     }
 
     /// Removes the per-target metric series of each target in `changed` that is no longer in `genesis`.
-    pub(crate) fn drop_removed(&self, changed: &[TargetId], genesis: &Genesis) {
+    pub(crate) fn drop_removed_targets(&self, changed: &[TargetId], genesis: &Genesis) {
         let is_removed = |id: &&TargetId| genesis.target(id).is_none_or(|it| it.kind == TargetKind::Removed);
         for target in changed.iter().filter(is_removed) {
             self.receipts_lost.remove(&TargetLabel { target: target.as_str().to_owned() });
@@ -140,7 +140,7 @@ impl Metrics {
     }
 
     /// Updates the counters for a change made by a committed command.
-    pub fn changed(&self, change: &FoldChange) {
+    pub fn record_change(&self, change: &FoldChange) {
         let count = |family: &Family<KindLabel, Counter>, kind| {
             family.get_or_create(&KindLabel { kind }).inc();
         };
@@ -189,12 +189,12 @@ impl Metrics {
     }
 
     /// Records the time from the end of a window until its plan was logged.
-    pub fn plan_took(&self, took: Millis) {
+    pub fn record_plan_latency(&self, took: Millis) {
         self.plan_seconds.observe(seconds(took));
     }
 
     /// Returns the counter families that have a `kind` label, each with its metric name and help text.
-    const fn by_kind(&self) -> [(&'static str, &'static str, &Family<KindLabel, Counter>); 15] {
+    const fn counters_by_kind(&self) -> [(&'static str, &'static str, &Family<KindLabel, Counter>); 15] {
         [
             ("windows_closed", "Windows closed, by finality", &self.windows_closed),
             (
@@ -249,7 +249,7 @@ impl Metrics {
     }
 
     fn register(&self, registry: &mut Registry) {
-        for (name, help, family) in self.by_kind() {
+        for (name, help, family) in self.counters_by_kind() {
             registry.register(name, help, family.clone());
         }
         let mut counter = |name, help, counter: &Counter| registry.register(name, help, counter.clone());
@@ -345,7 +345,7 @@ impl MetricSources {
             store.tables_dropped,
         )?;
         counter("store_sweeps_failed", "Failed attempts to drop expired daily tables", store.sweeps_failed)?;
-        counter("otlp_requests_taken", "Accepted telemetry requests", self.door.taken())?;
+        counter("otlp_requests_taken", "Accepted telemetry requests", self.door.accepted_requests())?;
         counter(
             "otlp_requests_dropped",
             "Requests with traces or logs, which are dropped",
@@ -618,7 +618,7 @@ fn encode_targets(
     let mut awaited = encoder.encode_descriptor("approvals_awaited", help, None, MetricType::Gauge)?;
     for target in &status.targets {
         let labels = [("target", target.target.as_str())];
-        let missing = target.awaits.as_ref().map_or(0, AwaitedApprovals::missing);
+        let missing = target.awaits.as_ref().map_or(0, AwaitedApprovals::missing_count);
         ConstGauge::new(u64::from(missing)).encode(awaited.encode_family(&labels)?)?;
     }
     type Flag = fn(&TargetStatus) -> bool;
@@ -698,6 +698,18 @@ async fn serve_metrics(State(registry): State<Arc<Registry>>) -> Response {
             ([(header::CONTENT_TYPE, kind)], body).into_response()
         }
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Metrics {
+    pub fn changed(&self, change: &FoldChange) {
+        self.record_change(change);
+    }
+
+    pub fn plan_took(&self, took: Millis) {
+        self.record_plan_latency(took);
     }
 }
 

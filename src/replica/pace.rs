@@ -36,14 +36,14 @@ struct SecondBucket {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct PaceLog {
+pub(crate) struct PerformanceHistory {
     seconds: BTreeMap<u64, SecondBucket>,
     /// Commands submitted by this replica and not yet committed, oldest first.
     submitted: VecDeque<(Digest, UnixMillis)>,
 }
 
-impl PaceLog {
-    pub(crate) fn submitted(&mut self, command: &Command, now: UnixMillis) {
+impl PerformanceHistory {
+    pub(crate) fn record_submission(&mut self, command: &Command, now: UnixMillis) {
         // Expire old entries: a command committed below an installed checkpoint is never delivered here.
         self.submitted.retain(|(_, at)| now.since(*at) < RETENTION);
         if self.submitted.len() < MAX_SAMPLES {
@@ -51,33 +51,33 @@ impl PaceLog {
         }
     }
 
-    pub(crate) fn committed(&mut self, block: &Block, now: UnixMillis) {
+    pub(crate) fn record_commit(&mut self, block: &Block, now: UnixMillis) {
         let commands = block.payload().commands();
-        self.second(now).commands += commands.len() as u64;
+        self.bucket_at(now).commands += commands.len() as u64;
         for command in commands {
             let index = self.submitted.iter().position(|(digest, _)| *digest == command.digest());
             if let Some((_, at)) = index.and_then(|index| self.submitted.remove(index)) {
-                push_sample(&mut self.second(now).commits, now.since(at));
+                push_sample(&mut self.bucket_at(now).commits, now.since(at));
             }
         }
     }
 
-    pub(crate) fn cycle_ran(&mut self, since_close: Millis, now: UnixMillis) {
-        push_sample(&mut self.second(now).cycles, since_close);
+    pub(crate) fn record_cycle(&mut self, since_close: Millis, now: UnixMillis) {
+        push_sample(&mut self.bucket_at(now).cycles, since_close);
     }
 
-    pub(crate) fn plan_logged(&mut self, since_close: Millis, now: UnixMillis) {
-        let second = self.second(now);
+    pub(crate) fn record_logged_plan(&mut self, since_close: Millis, now: UnixMillis) {
+        let second = self.bucket_at(now);
         second.plans += 1;
         push_sample(&mut second.plan_times, since_close);
     }
 
-    pub(crate) fn plan_lost(&mut self, now: UnixMillis) {
-        self.second(now).plans_lost += 1;
+    pub(crate) fn record_late_plan(&mut self, now: UnixMillis) {
+        self.bucket_at(now).plans_lost += 1;
     }
 
-    fn second(&mut self, now: UnixMillis) -> &mut SecondBucket {
-        let kept = second_of(now.minus(RETENTION))..=second_of(now);
+    fn bucket_at(&mut self, now: UnixMillis) -> &mut SecondBucket {
+        let kept = unix_second(now.minus(RETENTION))..=unix_second(now);
         if !self.seconds.contains_key(kept.end()) {
             self.seconds.retain(|second, _| kept.contains(second));
         }
@@ -86,14 +86,14 @@ impl PaceLog {
 
     /// Returns the median commit latency since `since`.
     pub(crate) fn commit_time(&self, since: UnixMillis) -> Option<Millis> {
-        median(self.seconds.range(second_of(since)..).flat_map(|(_, second)| &second.commits).copied())
+        median(self.seconds.range(unix_second(since)..).flat_map(|(_, second)| &second.commits).copied())
     }
 
     /// Returns throughput and latency over the whole seconds of a period, limited to the part in which this
     /// replica was running.
     pub(crate) fn summarize(&self, span: Range<UnixMillis>) -> DrillMeasurements {
-        let first = self.seconds.keys().next().map_or(u64::MAX, |first| second_of(span.start).max(*first));
-        let end = second_of(span.end).max(first);
+        let first = self.seconds.keys().next().map_or(u64::MAX, |first| unix_second(span.start).max(*first));
+        let end = unix_second(span.end).max(first);
         let seconds = || self.seconds.range(first..end).map(|(_, second)| second);
         let mut commits: Vec<Millis> = seconds().flat_map(|second| &second.commits).copied().collect();
         commits.sort_unstable();
@@ -109,7 +109,7 @@ impl PaceLog {
     }
 }
 
-const fn second_of(time: UnixMillis) -> u64 {
+const fn unix_second(time: UnixMillis) -> u64 {
     time.as_millis() / 1_000
 }
 

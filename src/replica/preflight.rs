@@ -9,7 +9,7 @@ use quorate_config::ReplicaConfig;
 pub fn preflight(config: &ReplicaConfig) -> Vec<ReplicaError> {
     let files = Participation::read(config).and_then(|participation| match participation {
         Participation::Member(member)
-            if first_start::is_missing(&member.epochs.journal(member.epochs.chain.epoch())) =>
+            if first_start::is_journal_missing(&member.epochs.journal(member.epochs.chain.epoch())) =>
         {
             first_start::check_record(config, &member)
         }

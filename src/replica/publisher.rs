@@ -13,7 +13,7 @@ use crate::api::{
 use quorate_consensus::{Block, Command};
 use quorate_execute::feed::Feed;
 use quorate_knowledge::{
-    fold::{Belief, ConductState, EvidenceLog, OperatorState, ReplicatedState},
+    fold::{ConductState, EvidenceLog, OperatorState, ReplicatedState, TargetView},
     log::change::FoldChange,
 };
 use quorate_monitor::{Catalog, UnselectedSeries};
@@ -24,7 +24,7 @@ use quorate_types::{SecretKey, TargetId};
 #[derive(Debug)]
 pub(crate) struct StatePublisher {
     operations: watch::Sender<Arc<OperatorState>>,
-    beliefs: watch::Sender<Arc<Vec<Belief>>>,
+    beliefs: watch::Sender<Arc<Vec<TargetView>>>,
     seen_agents: AgentActivity,
     in_force: watch::Sender<Arc<ActivePolicies>>,
     requests: watch::Sender<Arc<RequestLog>>,
@@ -45,7 +45,7 @@ impl StatePublisher {
         closed: ClosedEpoch,
     ) -> (Self, AgentApi, Submissions) {
         let (operations, seen) = watch::channel(Arc::new(state.operations().clone()));
-        let (beliefs, believed) = watch::channel(Arc::new(all_beliefs(state)));
+        let (beliefs, believed) = watch::channel(Arc::new(last_known_target_states(state)));
         let (in_force, policies) = watch::channel(ActivePolicies::new(state.genesis()));
         let (requests, outcomes) = watch::channel(Arc::default());
         let (series, known) = watch::channel(Arc::default());
@@ -90,7 +90,7 @@ impl StatePublisher {
     }
 
     /// Returns the counts of refused documents.
-    pub(crate) const fn refused(&self) -> &RefusedDocuments {
+    pub(crate) const fn refused_documents(&self) -> &RefusedDocuments {
         &self.refused
     }
 
@@ -124,15 +124,15 @@ impl StatePublisher {
                 FoldChange::OperatorRequestLogged { .. } => has_operations = true,
                 FoldChange::ReceiptLogged { receipt, .. } => {
                     has_operations = true;
-                    self.publish_belief(&receipt.target, state);
+                    self.publish_target_state(&receipt.target, state);
                 }
                 FoldChange::PlanLogged(plan) => {
                     has_operations = true;
-                    self.publish_belief(&plan.document().target, state);
+                    self.publish_target_state(&plan.document().target, state);
                 }
                 FoldChange::Target { target, .. } => {
                     has_operations = true;
-                    self.publish_belief(target, state);
+                    self.publish_target_state(target, state);
                 }
                 FoldChange::PoliciesChanged(_) => self.publish_policies(state),
                 FoldChange::RootRefused(why) => {
@@ -140,7 +140,7 @@ impl StatePublisher {
                 }
                 FoldChange::WindowClosed(closed) => {
                     let most = state.genesis().parameters.series_limit as usize;
-                    self.series.send_modify(|known| Arc::make_mut(known).see(closed, most));
+                    self.series.send_modify(|known| Arc::make_mut(known).record_window(closed, most));
                 }
                 FoldChange::TimeMoved(_)
                 | FoldChange::Gap { .. }
@@ -172,10 +172,10 @@ impl StatePublisher {
     pub(crate) fn publish_outcomes(&self, changes: &[FoldChange], block: &Block) {
         self.requests.send_if_modified(|log| {
             let log = Arc::make_mut(log);
-            changes.iter().filter(|change| log.note(change, block.height())).count() > 0
+            changes.iter().filter(|change| log.record_outcome(change, block.height())).count() > 0
         });
         // Release queue slots last, so a client that sees its slot released can also read the outcome.
-        self.waiting.ordered(block.payload().commands().iter().map(Command::digest));
+        self.waiting.mark_ordered(block.payload().commands().iter().map(Command::digest));
     }
 
     /// Publishes a state that was fetched from peers or restored from the journal.
@@ -199,14 +199,15 @@ impl StatePublisher {
             self.in_force.send_replace(ActivePolicies::new(state.genesis()));
             self.seen_agents.retain(|target| state.genesis().target_index(target).is_some(), wall_clock());
         }
-        self.beliefs.send_replace(Arc::new(all_beliefs(state)));
+        self.beliefs.send_replace(Arc::new(last_known_target_states(state)));
     }
 
     /// Publishes the last known state of one target.
-    fn publish_belief(&self, target: &TargetId, state: &ReplicatedState) {
+    fn publish_target_state(&self, target: &TargetId, state: &ReplicatedState) {
         let Some(index) = state.genesis().target_index(target) else { return };
         self.beliefs.send_modify(|beliefs| {
-            if let Some((kept, belief)) = Arc::make_mut(beliefs).get_mut(index).zip(state.belief(index)) {
+            if let Some((kept, belief)) = Arc::make_mut(beliefs).get_mut(index).zip(state.target_view(index))
+            {
                 *kept = belief;
             }
         });
@@ -228,6 +229,6 @@ impl StatePublisher {
     }
 }
 
-fn all_beliefs(state: &ReplicatedState) -> Vec<Belief> {
-    (0..).map_while(|index| state.belief(index)).collect()
+fn last_known_target_states(state: &ReplicatedState) -> Vec<TargetView> {
+    (0..).map_while(|index| state.target_view(index)).collect()
 }

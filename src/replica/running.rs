@@ -124,7 +124,7 @@ impl CrossEpochState {
 }
 
 const fn monitor_parameters(genesis: &Genesis) -> MonitorParameters {
-    MonitorParameters::of(genesis.rules, &genesis.parameters)
+    MonitorParameters::from_cluster_parameters(genesis.rules, &genesis.parameters)
 }
 
 fn initial_status(config: &ReplicaConfig, member: &Membership) -> StatusSnapshot {
@@ -183,7 +183,7 @@ impl ReplicaTasks {
         let (ConsensusHandles { requests, events, status: consensus_status }, ends) = task::channels();
         let consensus = spawn_on_dedicated_thread(task::run(opened, links.sender(), inbox, ends));
 
-        let feed = Feed::of(
+        let feed = Feed::with_roots(
             member.epochs.roots().clone(),
             cycle_config.genesis.targets.iter().map(|it| it.id.clone()),
         );
@@ -210,7 +210,7 @@ impl ReplicaTasks {
             monitor: Arc::clone(lasting.monitor.counters()),
             entrance: listener.metrics(),
             door: Arc::clone(&lasting.ingest_counters),
-            refused: published.refused().clone(),
+            refused: published.refused_documents().clone(),
             journal: config.data_dir.clone(),
         };
         let dependencies = store.as_ref().map(|store: &StoreChannels| store.breaker.clone()).into_iter();
@@ -363,7 +363,7 @@ fn start_links(
         secret: member.key.clone(),
         listener,
         peers: member.addresses(config),
-        past: member.epochs.past(),
+        past: member.epochs.past_epochs(),
         now: clock::wall_clock,
     })
 }
@@ -376,8 +376,8 @@ pub(crate) fn start_monitor(
 ) -> (MonitorHandle, Router, Arc<EndpointCounters>) {
     let monitor = Monitor::new(monitor_parameters(genesis), clock::wall_clock());
     let (monitor, _) = quorate_ingest::task::spawn_resumed(monitor, lineage, origins, clock::wall_clock);
-    monitor.name_sources(genesis);
-    monitor.select(Arc::new(SeriesSelection::of(genesis)));
+    monitor.set_sources_from_genesis(genesis);
+    monitor.select(Arc::new(SeriesSelection::from_genesis(genesis)));
     let (endpoint, counters) = quorate_ingest::endpoint::routes(monitor.clone());
     (monitor, endpoint, counters)
 }
@@ -447,7 +447,7 @@ async fn load_served_documents(writer: &mut StoreWriter, roots: &Roots) -> Resto
         Ok(NewestDocuments { plans, bundles }) => RestoredDocuments {
             plans: plans
                 .iter()
-                .filter_map(|plan| Certified::verify_of_any(plan, roots.committees()).ok())
+                .filter_map(|plan| Certified::verify_with_any_committee(plan, roots.committees()).ok())
                 .collect(),
             bundles: bundles.into_iter().map(Arc::from).collect(),
         },

@@ -24,8 +24,8 @@ use quorate_types::TargetId;
 pub fn router(status: watch::Receiver<StatusSnapshot>) -> Router {
     Router::new()
         .route(routes::STATUS, get(serve_status))
-        .route(routes::STATUS_SUMMARY, get(summary))
-        .route(routes::STATUS_TARGETS, get(targets))
+        .route(routes::STATUS_SUMMARY, get(serve_summary))
+        .route(routes::STATUS_TARGETS, get(serve_target_page))
         .with_state(status)
 }
 
@@ -36,7 +36,10 @@ pub(crate) fn describe(document: &mut crate::api::OpenApiBuilder) {
         .json::<StatusSnapshot>(200, "The status as reported by this replica");
     document
         .get("/v1/status/summary", "The replica's state without the lists that grow with the fleet")
-        .json::<StatusSnapshot>(200, "The status, with empty lists for `targets`, `findings` and `hindered` (the blocked policies)");
+        .json::<StatusSnapshot>(
+        200,
+        "The status, with empty lists for `targets`, `findings` and `hindered` (the blocked policies)",
+    );
     document
         .get("/v1/status/targets", "The status of the targets, in pages")
         .query::<TargetPageQuery>()
@@ -48,7 +51,7 @@ async fn serve_status(State(status): State<watch::Receiver<StatusSnapshot>>) -> 
     Json(status.borrow().clone())
 }
 
-async fn summary(State(status): State<watch::Receiver<StatusSnapshot>>) -> Json<StatusSnapshot> {
+async fn serve_summary(State(status): State<watch::Receiver<StatusSnapshot>>) -> Json<StatusSnapshot> {
     Json(status.borrow().summary())
 }
 
@@ -62,7 +65,7 @@ struct TargetPageQuery {
     names: Option<String>,
 }
 
-async fn targets(
+async fn serve_target_page(
     State(status): State<watch::Receiver<StatusSnapshot>>,
     query: Result<Query<TargetPageQuery>, QueryRejection>,
 ) -> Result<Json<TargetPage>, ApiError> {

@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, mem::take, sync::Arc};
 use self::target_rows::TargetRowTracker;
 use crate::{
     api::{RefusedDocuments, RejectionStage, SubmissionKind},
-    event::describe,
+    event::describe_alarm,
     external::ExternalState,
     gate::Blockers,
     storing::StoreProgress,
@@ -89,9 +89,9 @@ impl ReplicaStatusBuilder {
         };
         let own = &mut self.snapshot;
         let ((targets, judged), (mut shown_targets, mut shown_judged)) = (lists(own), lists(shown));
-        let mut differs = update(shown, own);
+        let mut differs = update_if_changed(shown, own);
         differs |= self.lines.publish_into(&targets, &mut shown_targets);
-        differs |= take(&mut self.analysis_changed) && update(&mut shown_judged, &judged);
+        differs |= take(&mut self.analysis_changed) && update_if_changed(&mut shown_judged, &judged);
         (own.targets, (own.findings, own.hindered)) = (targets, judged);
         (shown.targets, (shown.findings, shown.hindered)) = (shown_targets, shown_judged);
         differs
@@ -178,7 +178,7 @@ impl ReplicaStatusBuilder {
         (self.snapshot.edges, self.snapshot.expires) = (outside.dependency_statuses(), outside.expiries());
         self.snapshot.recovery_alarm = outside.recovery_alarm.get().cloned();
         self.lines.check_agents(&mut self.snapshot.targets, outside, state, now);
-        let is_settled = self.progress.is_settled(self.snapshot.agreed_time_ms, &self.parameters);
+        let is_settled = self.progress.is_past_warm_up(self.snapshot.agreed_time_ms, &self.parameters);
         self.snapshot.update_service_level(&self.parameters, is_settled);
     }
 
@@ -197,9 +197,9 @@ impl ReplicaStatusBuilder {
             .chain(blockers.is_silent.then_some(&snapshot.replica))
             .filter_map(|name| name.parse().ok());
         let size = state.committee().size();
-        let margin = Margin::of(size, missing.collect(), snapshot.conduct.as_ref(), state.operators());
-        let [lacking, extra] =
-            [TelemetryDifference::Missing, TelemetryDifference::Extra].map(|it| self.visibility.uneven(it));
+        let margin = Margin::compute(size, missing.collect(), snapshot.conduct.as_ref(), state.operators());
+        let [lacking, extra] = [TelemetryDifference::Missing, TelemetryDifference::Extra]
+            .map(|it| self.visibility.replicas_with_difference(it));
         snapshot.margin = Some(margin.with_telemetry(size, &lacking, &extra));
         snapshot.drill = drill;
         if let Some(vitals) = vitals {
@@ -274,7 +274,7 @@ impl ReplicaStatusBuilder {
             let detail = format!("fetching blocks up to height {target}, now at {}", consensus.height);
             reason(NotReadyReason::CatchingUp, detail);
         }
-        if let Some((kind, detail)) = store_reason(&self.snapshot.store) {
+        if let Some((kind, detail)) = store_not_ready_reason(&self.snapshot.store) {
             reason(kind, detail);
         }
         if let Some(off) = blockers.clock_off_ms {
@@ -316,21 +316,21 @@ impl ReplicaStatusBuilder {
 
     /// Updates the policy status and the operators' request counters.
     fn update_operations(&mut self, state: &ReplicatedState) {
-        self.snapshot.policies = PoliciesStatus::of(state);
+        self.snapshot.policies = PoliciesStatus::from_state(state);
         self.snapshot.counters =
-            state.operations().newest().map(|(key, newest)| (key, newest.counter)).collect();
+            state.operations().newest_requests().map(|(key, newest)| (key, newest.counter)).collect();
     }
 
     /// Updates the evidence against replicas and their agreed conduct.
     fn update_conduct(&mut self, state: &ReplicatedState) {
         self.snapshot.conduct = state.conduct().map(|it| it.overview(state.committee(), state.operators()));
-        self.snapshot.evidence = state.evidence().iter().map(EvidenceStatus::of).collect();
+        self.snapshot.evidence = state.evidence().iter().map(EvidenceStatus::from_offence).collect();
     }
 
     /// Updates the ingest counts of each source.
     pub(crate) fn update_sources(&mut self, tally: &IngestTally, catalog: Arc<Catalog>) {
         self.catalog = catalog;
-        self.snapshot.sources = SourceStatus::all(tally);
+        self.snapshot.sources = SourceStatus::list_from_tally(tally);
     }
 
     /// Updates the counts of rejected documents.
@@ -350,14 +350,14 @@ impl ReplicaStatusBuilder {
         self.snapshot.windows.whole = Some(window);
     }
 
-    pub(crate) const fn set_reported(&mut self, window: Option<WindowIndex>) {
+    pub(crate) const fn set_reported_window(&mut self, window: Option<WindowIndex>) {
         self.snapshot.windows.reported = window;
     }
 
     /// Adds a finding to the status. A window's findings arrive before the change that closes the window.
     fn add_finding(&mut self, finding: &Finding) {
         self.analysis_changed = true;
-        self.snapshot.findings.push(FindingStatus::of(finding));
+        self.snapshot.findings.push(FindingStatus::from_finding(finding));
     }
 
     /// Records a closed window and drops the findings of all other windows.
@@ -371,7 +371,7 @@ impl ReplicaStatusBuilder {
 
     /// Updates the list of policies that are currently blocked from acting.
     pub(crate) fn update_blocked_policies(&mut self, report: &PlanningReport, cycle: &Cycle) {
-        let blocked = blocked_policies::all(report, cycle, &self.visibility, &self.catalog);
+        let blocked = blocked_policies::list_blocked_policies(report, cycle, &self.visibility, &self.catalog);
         self.analysis_changed = true;
         self.snapshot.hindered = blocked.into_iter().map(BlockedPolicyStatus::from).collect();
     }
@@ -392,17 +392,22 @@ impl ReplicaStatusBuilder {
             CycleAlarm::OwnContradiction { .. } => (AlarmKind::OwnContradiction, me),
         };
         let by = by.to_string();
-        self.snapshot.raise(kind, &by, describe(alarm), now);
+        self.snapshot.raise(kind, &by, describe_alarm(alarm), now);
         by
     }
 
-    pub(crate) fn bad_signature(&mut self, from: ReplicaIndex, error: &EndorsementError, now: UnixMillis) {
+    pub(crate) fn raise_bad_signature_alarm(
+        &mut self,
+        from: ReplicaIndex,
+        error: &EndorsementError,
+        now: UnixMillis,
+    ) {
         self.snapshot.raise(AlarmKind::BadSignature, &from.to_string(), error.to_string(), now);
     }
 }
 
 /// Overwrites `copy` with `original` if they differ, and returns whether they did.
-fn update<T: Clone + PartialEq>(copy: &mut T, original: &T) -> bool {
+fn update_if_changed<T: Clone + PartialEq>(copy: &mut T, original: &T) -> bool {
     let differs = copy != original;
     if differs {
         copy.clone_from(original);
@@ -416,7 +421,7 @@ fn store_lag(now: UnixMillis, stored: UnixMillis, began: UnixMillis) -> Millis {
     now.since(if stored == UnixMillis::ZERO { began } else { stored })
 }
 
-fn store_reason(store: &StoreStatus) -> Option<(NotReadyReason, String)> {
+fn store_not_ready_reason(store: &StoreStatus) -> Option<(NotReadyReason, String)> {
     let held = if store.holds_plans { "; no plans are signed until it is caught up" } else { "" };
     let behind = format!("behind by {} blocks{held}", store.lag_heights);
     match store.state {
@@ -435,7 +440,7 @@ fn store_reason(store: &StoreStatus) -> Option<(NotReadyReason, String)> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::{ReplicaStatusBuilder, store_lag, store_reason};
+    use super::{ReplicaStatusBuilder, store_lag, store_not_ready_reason};
     use quorate_api::{
         status::{NotReadyReason, StoreState, StoreStatus},
         testing::snapshot,
@@ -482,7 +487,7 @@ mod tests {
             ),
         ];
         for (store, expected) in cases {
-            assert_eq!(store_reason(&store), expected, "{store:?}");
+            assert_eq!(store_not_ready_reason(&store), expected, "{store:?}");
         }
     }
 

@@ -44,7 +44,7 @@ impl CycleTimes {
         Self { cluster, window, tracer, reported: BTreeMap::new(), closed: BTreeMap::new() }
     }
 
-    pub(crate) fn reported(&mut self, window: WindowIndex, sent: UnixMillis) {
+    pub(crate) fn record_report(&mut self, window: WindowIndex, sent: UnixMillis) {
         let (from, close) = (window.start(self.window), window.close(self.window));
         self.reported.insert(window, ReportTimes { from, close, sent });
         if self.reported.len() > MAX_TRACKED_CYCLES {
@@ -56,14 +56,14 @@ impl CycleTimes {
     pub(crate) fn record_changes(&mut self, changes: &[FoldChange], now: UnixMillis) {
         for change in changes {
             if let FoldChange::WindowClosed(closed) = change {
-                self.closed(closed, now);
+                self.record_window_closed(closed, now);
             } else if let FoldChange::PlanLogged(plan) = change {
-                self.logged(plan.document().seq, now);
+                self.record_plan_logged(plan.document().seq, now);
             }
         }
     }
 
-    fn closed(&mut self, closed: &MergedWindow, now: UnixMillis) {
+    fn record_window_closed(&mut self, closed: &MergedWindow, now: UnixMillis) {
         let close = closed.window.close(self.window);
         let times = StageTimes { close, folded: now, decided: None, certified: None };
         self.closed.insert(closed.cycle, times);
@@ -77,40 +77,40 @@ impl CycleTimes {
         let began = observed.map_or(close, |observed| observed.from);
         let confirmed = closed.finality == Finality::Confirmed;
         let mut stage = CycleStage::new("observe", system_time(began), system_time(now))
-            .with("quorate.cycle", integer(closed.cycle.number()))
-            .with("quorate.window", integer(closed.window.index()))
-            .with("quorate.reports", integer(closed.reporters.len() as u64))
-            .with("quorate.series", integer(closed.series.len() as u64))
+            .with("quorate.cycle", saturating_i64(closed.cycle.number()))
+            .with("quorate.window", saturating_i64(closed.window.index()))
+            .with("quorate.reports", saturating_i64(closed.reporters.len() as u64))
+            .with("quorate.series", saturating_i64(closed.series.len() as u64))
             .with("quorate.confirmed", confirmed);
         if let Some(ReportTimes { from, close, sent }) = observed {
             stage = stage
-                .part(CycleStage::new("window", system_time(from), system_time(close)))
-                .part(CycleStage::new("report", system_time(close), system_time(sent)))
-                .part(CycleStage::new("agree", system_time(sent), system_time(now)));
+                .with_child(CycleStage::new("window", system_time(from), system_time(close)))
+                .with_child(CycleStage::new("report", system_time(close), system_time(sent)))
+                .with_child(CycleStage::new("agree", system_time(sent), system_time(now)));
         }
         self.tracer.record(self.cluster, closed.cycle, stage);
     }
 
-    pub(crate) fn decided(&mut self, decided: &CycleResult, now: UnixMillis) {
+    pub(crate) fn record_decision(&mut self, decided: &CycleResult, now: UnixMillis) {
         let Some(times) = self.closed.get_mut(&decided.cycle) else { return };
         times.decided = Some(now);
         if !self.tracer.is_on() {
             return;
         }
         let stage = CycleStage::new("decide", system_time(times.folded), system_time(now))
-            .with("quorate.cycle", integer(decided.cycle.number()))
-            .with("quorate.findings", integer(decided.findings.len() as u64))
-            .with("quorate.plans", integer(decided.plans.len() as u64));
+            .with("quorate.cycle", saturating_i64(decided.cycle.number()))
+            .with("quorate.findings", saturating_i64(decided.findings.len() as u64))
+            .with("quorate.plans", saturating_i64(decided.plans.len() as u64));
         self.tracer.record(self.cluster, decided.cycle, stage);
     }
 
-    pub(crate) fn certified(&mut self, cycle: CycleNumber, now: UnixMillis) {
+    pub(crate) fn record_certification(&mut self, cycle: CycleNumber, now: UnixMillis) {
         let Some(times) = self.closed.get_mut(&cycle) else { return };
         let derived = times.decided.unwrap_or(times.folded);
         times.certified = Some(now);
         if self.tracer.is_on() {
             let stage = CycleStage::new("certify", system_time(derived), system_time(now))
-                .with("quorate.cycle", integer(cycle.number()));
+                .with("quorate.cycle", saturating_i64(cycle.number()));
             self.tracer.record(self.cluster, cycle, stage);
         }
     }
@@ -120,17 +120,17 @@ impl CycleTimes {
         self.closed.get(&cycle).map_or(Millis::ZERO, |times| now.since(times.close))
     }
 
-    fn logged(&self, cycle: CycleNumber, now: UnixMillis) {
+    fn record_plan_logged(&self, cycle: CycleNumber, now: UnixMillis) {
         let Some(times) = self.closed.get(&cycle) else { return };
         if self.tracer.is_on() {
             let began = times.certified.or(times.decided).unwrap_or(times.folded);
             let stage = CycleStage::new("log", system_time(began), system_time(now))
-                .with("quorate.cycle", integer(cycle.number()));
+                .with("quorate.cycle", saturating_i64(cycle.number()));
             self.tracer.record(self.cluster, cycle, stage);
         }
     }
 }
 
-fn integer(number: u64) -> i64 {
+fn saturating_i64(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }

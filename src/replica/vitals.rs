@@ -27,7 +27,7 @@ const MIN_DRIFT_US: i64 = 100_000;
 const MIN_DISK_GROWTH_BYTES: i64 = 64 * 1024 * 1024;
 
 /// The inputs from which one window's health measurements are computed.
-pub(crate) struct VitalInputs<'a> {
+pub(crate) struct HealthMeasurementInputs<'a> {
     pub(crate) consensus: &'a ConsensusStatus,
     pub(crate) links: &'a LinksStatus,
     pub(crate) commit_time: Option<Millis>,
@@ -36,33 +36,33 @@ pub(crate) struct VitalInputs<'a> {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Vitals {
+pub(crate) struct HealthTrends {
     trends: BTreeMap<(VitalKind, Option<ReplicaIndex>), Trend>,
     /// The consensus status at the previous measurement.
     before: ConsensusStatus,
 }
 
-impl Vitals {
+impl HealthTrends {
     /// Records one window's health measurements, and returns the current value, baseline and any warning for
     /// each.
-    pub(crate) fn measure(&mut self, measured: &VitalInputs<'_>, now: UnixMillis) -> Vec<Vital> {
+    pub(crate) fn measure(&mut self, measured: &HealthMeasurementInputs<'_>, now: UnixMillis) -> Vec<Vital> {
         let before = std::mem::replace(&mut self.before, measured.consensus.clone());
-        for (kind, peer, value) in samples(measured, &before) {
+        for (kind, peer, value) in collect_samples(measured, &before) {
             self.trends.entry((kind, peer)).or_default().add(now, value);
         }
         let vital = |((kind, peer), trend): (&(VitalKind, Option<ReplicaIndex>), &Trend)| {
-            let warning = warning(*kind, *peer, trend, measured.clock_tolerance, now);
+            let warning = warning_for_trend(*kind, *peer, trend, measured.clock_tolerance, now);
             Some(Vital { kind: *kind, peer: *peer, now: trend.current()?, usual: trend.baseline(), warning })
         };
         self.trends.iter().filter_map(vital).collect()
     }
 }
 
-fn samples(
-    measured: &VitalInputs<'_>,
+fn collect_samples(
+    measured: &HealthMeasurementInputs<'_>,
     before: &ConsensusStatus,
 ) -> Vec<(VitalKind, Option<ReplicaIndex>, i64)> {
-    let VitalInputs { consensus, links, commit_time, disk_free_bytes, .. } = measured;
+    let HealthMeasurementInputs { consensus, links, commit_time, disk_free_bytes, .. } = measured;
     let mean = |took: Duration, times: u64| i64::try_from(took.as_micros().checked_div(times.into())?).ok();
     let flushes = mean(
         consensus.sync_time.saturating_sub(before.sync_time),
@@ -95,7 +95,7 @@ fn samples(
     samples.into_iter().filter_map(|(kind, peer, value)| Some((kind, peer, value?))).collect()
 }
 
-fn warning(
+fn warning_for_trend(
     kind: VitalKind,
     peer: Option<ReplicaIndex>,
     trend: &Trend,
@@ -142,7 +142,7 @@ fn format_day(at: UnixMillis) -> String {
 mod tests {
     use std::time::Duration;
 
-    use super::{VitalInputs, Vitals};
+    use super::{HealthMeasurementInputs, HealthTrends};
     use quorate_consensus_io::{
         task::ConsensusStatus,
         transport::{LinkStatus, LinksStatus},
@@ -153,9 +153,9 @@ mod tests {
     const START_MS: u64 = 1_798_761_600_000;
 
     /// Simulates six hours of healthy or degrading measurements and returns the final warnings.
-    fn warnings(goes_wrong: bool) -> Vec<String> {
+    fn simulate_warnings(goes_wrong: bool) -> Vec<String> {
         let (mut vitals, mut consensus, mut shown) =
-            (Vitals::default(), ConsensusStatus::default(), Vec::new());
+            (HealthTrends::default(), ConsensusStatus::default(), Vec::new());
         for window in 0..2_160_u32 {
             let (worn, is_late) =
                 (if goes_wrong { window } else { window % 7 }, goes_wrong && window > 2_150);
@@ -174,7 +174,7 @@ mod tests {
                 LinkStatus { round_trip, clock_ahead_ms, ..LinkStatus::new(peer, "r:1") }
             };
             let links = LinksStatus { peers: (1..4).map(link).collect(), ..LinksStatus::default() };
-            let measured = VitalInputs {
+            let measured = HealthMeasurementInputs {
                 consensus: &consensus,
                 links: &links,
                 commit_time: Some(Millis::new(20)),
@@ -188,13 +188,13 @@ mod tests {
 
     #[test]
     fn slowdowns_clock_drift_and_a_filling_disk_raise_early_warnings() {
-        assert_eq!(warnings(false), [""; 0]);
+        assert_eq!(simulate_warnings(false), [""; 0]);
         let expected = [
             "r2 has slowed down: its votes are behind by 120 ms, usually 3 ms",
             "the journal's disk has slowed down: a flush takes 90 ms, usually 2 ms",
             "the clock drifts: it is 539 ms off, and reports will stop on Sunday, 2027-01-03",
             "the journal's disk will be full on Tuesday, 2027-01-05",
         ];
-        assert_eq!(warnings(true), expected);
+        assert_eq!(simulate_warnings(true), expected);
     }
 }

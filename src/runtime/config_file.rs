@@ -104,7 +104,7 @@ fn with_suggestion(message: &str) -> String {
     let quoted: Vec<&str> = message.split('`').skip(1).step_by(2).collect();
     let unknown = message.starts_with("unknown field") || message.starts_with("unknown variant");
     match quoted.split_first() {
-        Some((wrong, known)) if unknown => match nearest(wrong, known.iter().copied()) {
+        Some((wrong, known)) if unknown => match closest_name(wrong, known.iter().copied()) {
             Some(near) => format!("`{wrong}` is not known here; did you mean `{near}`?"),
             None => message.to_owned(),
         },
@@ -115,7 +115,7 @@ fn with_suggestion(message: &str) -> String {
 /// Returns the known name closest to `wrong`, if `wrong` is likely a typo of it. A name qualifies if it
 /// contains `wrong`, or if the edit distance is within a limit. The limit is a third of the name's length,
 /// but at least 2.
-pub fn nearest<'a>(wrong: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub fn closest_name<'a>(wrong: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let allowed = |name: &str| (name.chars().count() / 3).max(2);
     known
         .map(|name| (levenshtein(wrong, name), name))
@@ -127,7 +127,7 @@ pub fn nearest<'a>(wrong: &str, known: impl Iterator<Item = &'a str>) -> Option<
 /// Returns a "; did you mean ...?" suffix for an error about an unknown name, or an empty string if no known
 /// name is close.
 pub fn did_you_mean<'a>(wrong: &str, known: impl Iterator<Item = &'a str>) -> String {
-    nearest(wrong, known).map_or_else(String::new, |near| format!("; did you mean {near}?"))
+    closest_name(wrong, known).map_or_else(String::new, |near| format!("; did you mean {near}?"))
 }
 
 /// Aliases for names from earlier releases.
@@ -141,7 +141,7 @@ impl ConfigError {
 
 #[cfg(test)]
 mod tests {
-    use super::{ConfigText, FilePosition, levenshtein, nearest};
+    use super::{ConfigText, FilePosition, closest_name, levenshtein};
 
     #[test]
     fn the_edit_distance_counts_single_character_changes() {
@@ -154,10 +154,10 @@ mod tests {
     #[test]
     fn only_a_similar_name_is_suggested() {
         let known = || ["cooldown", "expiry", "risk"].into_iter();
-        assert_eq!(nearest("cooldwon", known()), Some("cooldown"));
-        assert_eq!(nearest("exipry", known()), Some("expiry"));
-        assert_eq!(nearest("down", known()), Some("cooldown"));
-        assert_eq!(nearest("verify_within", known()), None);
+        assert_eq!(closest_name("cooldwon", known()), Some("cooldown"));
+        assert_eq!(closest_name("exipry", known()), Some("expiry"));
+        assert_eq!(closest_name("down", known()), Some("cooldown"));
+        assert_eq!(closest_name("verify_within", known()), None);
     }
 
     #[test]

@@ -86,7 +86,7 @@ impl Mount {
         let fields: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
         let kind = fields.iter().position(|field| *field == b"-")? + 1;
         Some(Self {
-            point: unescaped(fields.get(4)?),
+            point: unescape_path(fields.get(4)?),
             is_read_only: fields.get(5)?.split(|byte| *byte == b',').any(|option| option == b"ro"),
             is_in_memory: matches!(*fields.get(kind)?, b"tmpfs" | b"ramfs"),
         })
@@ -95,7 +95,7 @@ impl Mount {
 
 /// Decodes a path from the mount table, where spaces, tabs, newlines and backslashes are escaped as a
 /// backslash and three octal digits.
-fn unescaped(field: &[u8]) -> PathBuf {
+fn unescape_path(field: &[u8]) -> PathBuf {
     let mut path = Vec::new();
     let mut rest = field;
     while let Some((first, after)) = rest.split_first() {

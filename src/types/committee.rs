@@ -87,7 +87,7 @@ impl Committee {
 
     /// Sets the digest of the root document that defines this committee.
     #[must_use]
-    pub fn appointed_by(self, root: Digest) -> Self {
+    pub fn with_root_digest(self, root: Digest) -> Self {
         Self { root, ..self }
     }
 
@@ -195,6 +195,11 @@ impl EpochOrigin {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl Committee {
+    #[must_use]
+    pub fn appointed_by(self, root: Digest) -> Self {
+        self.with_root_digest(root)
+    }
+
     #[must_use]
     pub fn agreeing_by(self, protocol: Protocol) -> Self {
         self.with_protocol(protocol)

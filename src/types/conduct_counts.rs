@@ -102,7 +102,7 @@ impl ConductCounts {
 
     /// Returns the increase of each count since `earlier`, or `None` if any count has decreased.
     #[must_use]
-    pub fn since(&self, earlier: &Self) -> Option<Self> {
+    pub fn increase_since(&self, earlier: &Self) -> Option<Self> {
         let rise = |(peer, counter, count): (_, _, u64)| (peer, counter, count - earlier.get(peer, counter));
         let has_risen = earlier.iter().all(|(peer, counter, count)| count <= self.get(peer, counter));
         has_risen.then(|| self.iter().map(rise).collect())
@@ -120,5 +120,14 @@ impl FromIterator<(ReplicaIndex, ConductCounter, u64)> for ConductCounts {
         let mut all = Self::default();
         all.extend(counts);
         all
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ConductCounts {
+    #[must_use]
+    pub fn since(&self, earlier: &Self) -> Option<Self> {
+        self.increase_since(earlier)
     }
 }

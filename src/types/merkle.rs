@@ -28,7 +28,7 @@ impl MerkleTree {
     /// Returns whether the tree has one subtree root for each set bit of its size, as a valid tree must.
     /// Decoding does not check this.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
+    pub fn is_well_formed(&self) -> bool {
         self.subtrees.len() == self.size.count_ones() as usize
     }
 
@@ -80,8 +80,8 @@ impl InclusionProof {
     /// Builds the proof for the leaf at index `index`, or returns `None` if the index is out of range. To
     /// build several proofs, use a [`ProofTree`].
     #[must_use]
-    pub fn of(leaves: &[Digest], index: usize) -> Option<Self> {
-        ProofTree::of(leaves.to_vec()).proof(index)
+    pub fn for_leaf(leaves: &[Digest], index: usize) -> Option<Self> {
+        ProofTree::from_leaves(leaves.to_vec()).proof(index)
     }
 
     /// Returns whether this proves that `leaf` is at index `index` in a tree with `items` leaves and this
@@ -125,7 +125,7 @@ pub struct ProofTree {
 impl ProofTree {
     /// Builds the tree from its leaf hashes.
     #[must_use]
-    pub fn of(leaves: Vec<Digest>) -> Self {
+    pub fn from_leaves(leaves: Vec<Digest>) -> Self {
         let mut levels = Vec::new();
         let mut level = leaves;
         while level.len() > 1 {
@@ -177,6 +177,33 @@ fn hash(prefix: &[u8], parts: &[&[u8]]) -> Digest {
     hasher.finish()
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl MerkleTree {
+    #[must_use]
+    pub fn is_sound(&self) -> bool {
+        self.is_well_formed()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl InclusionProof {
+    #[must_use]
+    pub fn of(leaves: &[Digest], index: usize) -> Option<Self> {
+        Self::for_leaf(leaves, index)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ProofTree {
+    #[must_use]
+    pub fn of(leaves: Vec<Digest>) -> Self {
+        Self::from_leaves(leaves)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{Digest, InclusionProof, LEAF, MerkleTree, NODE, hash, leaf_hash};
@@ -226,13 +253,13 @@ mod tests {
             let leaves: Vec<Digest> = items[..size].iter().map(|item| leaf_hash(item)).collect();
             let root = merkle_tree_hash(&items[..size]);
             for index in 0..size {
-                let proof = InclusionProof::of(&leaves, index).expect("the index is in range");
+                let proof = InclusionProof::for_leaf(&leaves, index).expect("the index is in range");
                 for claimed in 0..=size {
                     let proven = proof.proves(leaves[index], claimed as u64, size as u64, root);
                     assert_eq!(proven, claimed == index, "item {index} of {size}, claimed at {claimed}");
                 }
             }
-            assert_eq!(InclusionProof::of(&leaves, size), None);
+            assert_eq!(InclusionProof::for_leaf(&leaves, size), None);
         }
     }
 
@@ -241,7 +268,7 @@ mod tests {
         let items = items();
         let leaves: Vec<Digest> = items[..7].iter().map(|item| leaf_hash(item)).collect();
         let root = merkle_tree_hash(&items[..7]);
-        let proof = InclusionProof::of(&leaves, 2).expect("the index is in range");
+        let proof = InclusionProof::for_leaf(&leaves, 2).expect("the index is in range");
         assert!(proof.proves(leaves[2], 2, 7, root));
         assert!(!proof.proves(leaf_hash(b"other"), 2, 7, root));
         assert!(!proof.proves(leaves[2], 2, 7, Digest::ZERO));

@@ -30,7 +30,7 @@ struct AirflowAgentProcess(Child);
 impl AirflowAgentProcess {
     /// Starts an agent for the cluster's target, acting on the Airflow pool `extract_pool`.
     fn start(cluster: &DevTestCluster, airflow: &RecordedAirflow) -> Self {
-        let layout = Layout::of(cluster.directory().to_owned());
+        let layout = Layout::new(cluster.directory().to_owned());
         let target = TargetId::new(TARGET).expect("a valid name");
         let password = cluster.directory().join("airflow-password");
         fs::write(&password, PASSWORD).expect("the directory is writable");
@@ -40,7 +40,7 @@ impl AirflowAgentProcess {
         let mut command = quorate();
         command.args(["-o", "jsonl", "agent", "run", "--target", TARGET, "--stale-after", "10"]);
         for index in 0..REPLICAS {
-            command.arg("--replica").arg(format!("http://{}", cluster.http(index)));
+            command.arg("--replica").arg(format!("http://{}", cluster.http_address(index)));
         }
         command
             .args(["--actuator", "airflow", "--airflow", &airflow.url, "--airflow-pool", "extract_pool"])
@@ -85,7 +85,7 @@ fn a_change_rejected_by_airflow_has_no_effect_and_the_next_plan_changes_the_pool
     let cluster = DevTestCluster::start(&Options { no_agents: true, ..Options::default() });
     let _agent = AirflowAgentProcess::start(&cluster, &airflow);
     wait_for_agent_event(&cluster, "started", |_| true);
-    let engine = cluster.engine();
+    let engine = cluster.start_engine();
     cluster.wait_for_event("r0", "window_final", |reported| {
         reported["series"] != 0 && reported["reports"] == REPLICAS
     });

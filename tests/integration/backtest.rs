@@ -10,20 +10,20 @@ use std::{
 
 use serde_json::Value;
 
-fn root() -> PathBuf {
+fn repository_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).to_owned()
 }
 
 fn backtest(policy: &str, plant: &str, more: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_quorate"))
-        .current_dir(root())
+        .current_dir(repository_root())
         .args(["--output", "jsonl", "backtest", "--policy", policy, "--plant", plant])
         .args(more)
         .output()
         .expect("the program runs")
 }
 
-fn lines(output: &Output) -> Vec<Value> {
+fn stdout_json_lines(output: &Output) -> Vec<Value> {
     let text = String::from_utf8_lossy(&output.stdout);
     text.lines().map(|line| serde_json::from_str(line).expect("a line is JSON")).collect()
 }
@@ -32,7 +32,7 @@ fn stderr_text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-const DRAIN: &str = "examples/plants/drain.toml";
+const DRAIN_POLICY: &str = "examples/plants/drain.toml";
 
 /// Returns the command for a plant (a simulated system) that answers each request with a tank level of 500,
 /// and runs the Python statement `fourth` before its fourth response.
@@ -52,11 +52,11 @@ for number, line in enumerate(sys.stdin, 1):
 
 #[test]
 fn a_python_plant_runs_to_completion_deterministically() {
-    let run = || backtest(DRAIN, "python3 examples/plants/drain.py", &[]);
+    let run = || backtest(DRAIN_POLICY, "python3 examples/plants/drain.py", &[]);
     let (one, other) = (run(), run());
     assert_eq!(one.status.code(), Some(0), "{}", stderr_text(&one));
     assert_eq!(String::from_utf8_lossy(&one.stdout), String::from_utf8_lossy(&other.stdout));
-    let lines = lines(&one);
+    let lines = stdout_json_lines(&one);
     let (end, plans) = lines.split_last().expect("the backtest prints a summary");
     assert_eq!((end["ended"].as_str(), end["account"]["violation_minutes"].is_u64()), (Some("done"), true));
     let slots = |plan: &Value| plan["to"]["slots"].as_u64().expect("pumps are slots");
@@ -71,7 +71,7 @@ fn assert_planned_states(name: &str, expected: &[&str]) {
     let policy = format!("examples/policies/{name}.toml");
     let run = backtest(&policy, &format!("python3 examples/plants/services.py {name}"), &[]);
     assert_eq!(run.status.code(), Some(0), "{}", stderr_text(&run));
-    let lines = lines(&run);
+    let lines = stdout_json_lines(&run);
     let state = |plan: &Value| {
         let output =
             ["slots", "value", "choice", "policy", "kind"].iter().find_map(|key| plan["to"].get(key));
@@ -116,11 +116,11 @@ fn a_failing_plant_stops_the_backtest_with_its_last_state_and_the_reason() {
         ("print(\"[\" * (5 << 20), flush=True)", "the plant's line 4 is longer than 4194304 bytes"),
     ];
     for (fourth, expected) in rows {
-        let output = backtest(DRAIN, &scripted_plant(fourth), &["--time-out", "10m"]);
+        let output = backtest(DRAIN_POLICY, &scripted_plant(fourth), &["--time-out", "10m"]);
         let complaint = stderr_text(&output);
         assert_eq!(output.status.code(), Some(1), "{fourth}: {complaint}");
         assert!(complaint.contains(expected), "{fourth} is reported: {complaint}");
-        let lines = lines(&output);
+        let lines = stdout_json_lines(&output);
         let end = lines.last().expect("the backtest prints a summary");
         assert_eq!(
             (end["ended"].as_str(), end["after_ms"].as_u64()),
@@ -135,7 +135,7 @@ fn a_failing_plant_stops_the_backtest_with_its_last_state_and_the_reason() {
 /// The plant (the simulated system) never prints anything, so the result does not depend on machine load.
 #[test]
 fn a_silent_plant_fails_after_the_configured_timeout() {
-    let output = backtest(DRAIN, "sleep 600", &["--time-out", "50ms"]);
+    let output = backtest(DRAIN_POLICY, "sleep 600", &["--time-out", "50ms"]);
     let complaint = stderr_text(&output);
     assert_eq!(output.status.code(), Some(1), "{complaint}");
     assert!(complaint.contains("the plant did not write line 1 within 50 ms (--timeout)"), "{complaint}");
@@ -150,7 +150,7 @@ fn invalid_settings_are_rejected_before_anything_runs() {
         (&["--arrivals", "x.csv"], 2, "--plant queue"),
     ];
     for (more, code, expected) in rows {
-        let output = backtest(DRAIN, "cat", more);
+        let output = backtest(DRAIN_POLICY, "cat", more);
         assert_eq!(output.status.code(), Some(code), "{more:?}: {}", stderr_text(&output));
         assert!(stderr_text(&output).contains(expected), "{more:?}: {}", stderr_text(&output));
     }
@@ -162,7 +162,7 @@ fn invalid_settings_are_rejected_before_anything_runs() {
 fn each_policy_without_a_plan_is_listed_with_its_latest_reason() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = directory.path().join("policy.toml");
-    let drain = std::fs::read_to_string(root().join(DRAIN)).expect("it is there");
+    let drain = std::fs::read_to_string(repository_root().join(DRAIN_POLICY)).expect("it is there");
     let watch = |name: &str, series: &str| {
         format!(
             "\n[[policy]]\nname = \"{name}\"\nseries = {{ name = \"{series}\" }}\nstatistic = \"last\"\n\
@@ -181,7 +181,7 @@ for number, line in enumerate(sys.stdin, 1):
 '"#;
     let output = backtest(path.to_str().expect("it is text"), plant, &[]);
     assert_eq!(output.status.code(), Some(0), "{}", stderr_text(&output));
-    let lines = lines(&output);
+    let lines = stdout_json_lines(&output);
     let idle = lines.last().expect("the backtest prints a summary")["without_a_plan"].as_array().cloned();
     let idle = idle.expect("no policy planned");
     let why = |name: &str| idle.iter().find(|line| line["policy"] == name).map(|line| line["why"].clone());
@@ -202,7 +202,7 @@ while True:
 '"#,
         number.display()
     );
-    let output = backtest(DRAIN, &plant, &["--time-out", "10m"]);
+    let output = backtest(DRAIN_POLICY, &plant, &["--time-out", "10m"]);
     assert!(stderr_text(&output).contains("does not read its standard input"), "{}", stderr_text(&output));
     let number = std::fs::read_to_string(number).expect("the shell wrote it");
     let state = || std::fs::read_to_string(format!("/proc/{}/stat", number.trim())).unwrap_or_default();
@@ -215,6 +215,6 @@ while True:
 #[test]
 fn a_final_response_without_a_newline_is_accepted() {
     let answer = r#"{"v":1,"now_ms":1800000001000,"samples":[],"done":true}"#;
-    let output = backtest(DRAIN, &format!("printf '%s' '{answer}'"), &[]);
+    let output = backtest(DRAIN_POLICY, &format!("printf '%s' '{answer}'"), &[]);
     assert_eq!(output.status.code(), Some(0), "{}", stderr_text(&output));
 }

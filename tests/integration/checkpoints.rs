@@ -24,7 +24,7 @@ const BACKLOG: i64 = 30;
 /// The maximum number of segments in a pruned journal. It allows for two checkpoint records with the entries
 /// after each, a third checkpoint record that is being started, and the entries that a database still needs
 /// if it lags by one checkpoint.
-const SEGMENTS: usize = 6;
+const MAX_JOURNAL_SEGMENTS: usize = 6;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_replica_with_an_empty_disk_and_database_joins_a_pruned_cluster() {
@@ -78,7 +78,7 @@ async fn a_new_replica_with_an_empty_disk_and_database_joins_a_pruned_cluster() 
     // from the journal may be missing.
     let backup = cluster.directory.path().join("r0.dump");
     run("pg_dump", &["--format=custom", "--file", &backup.to_string_lossy(), &first]);
-    recreate(&first).await;
+    recreate_database(&first).await;
     run("pg_restore", &["--exit-on-error", "--dbname", &first, &backup.to_string_lossy()]);
     let height = cluster.status(0).expect("the replica is running").height;
     let stored = cluster.eventually("r0's database to resume", || {
@@ -102,7 +102,7 @@ fn run(program: &str, arguments: &[&str]) {
 }
 
 /// Drops the database, even if it is in use, and creates an empty one with the same name.
-async fn recreate(url: &str) {
+async fn recreate_database(url: &str) {
     let (before, rest) = url.split_once("///").expect("the server has a socket");
     let (name, parameters) = rest.split_once('?').expect("the URL names the socket");
     let server = format!("{before}///postgres?{parameters}");
@@ -149,7 +149,7 @@ async fn a_replica_that_was_down_for_many_checkpoints_catches_up_under_load_and_
     cluster.wait_for_checkpoints(1, 6);
     for index in 0..REPLICAS {
         let segments = cluster.segments(index);
-        assert!(segments.len() <= SEGMENTS, "r{index}: {segments:?}");
+        assert!(segments.len() <= MAX_JOURNAL_SEGMENTS, "r{index}: {segments:?}");
         let status = cluster.status(index).expect("the replica is running");
         assert!(!status.not_ready.iter().any(|why| why.reason == NotReadyReason::Diverged), "{status:?}");
     }

@@ -80,7 +80,7 @@ fn the_hazards_of_a_real_airflow_are_found() {
 }
 
 #[test]
-fn every_table_damaged_in_a_trial_is_found_with_at_most_one_false_positive() {
+fn hazards_reports_every_damaged_table_of_the_recorded_trials_with_one_false_positive() {
     let damaged: std::collections::BTreeMap<String, bool> =
         serde_json::from_str(include_str!("../../examples/lineage/airflow-trials.damaged.json"))
             .expect("it is JSON");

@@ -34,7 +34,7 @@ fn run(cluster: &DevTestCluster, operator: Option<usize>, words: &str) -> Output
 }
 
 /// Runs a command that contacts no replica.
-fn offline(cluster: &DevTestCluster, words: &str) -> Output {
+fn run_offline(cluster: &DevTestCluster, words: &str) -> Output {
     quorate()
         .current_dir(cluster.directory())
         .args(["-o", "jsonl"])
@@ -58,7 +58,7 @@ fn sign_until_approved(cluster: &DevTestCluster, words: &str) -> usize {
         .expect("the signatures of all operators suffice")
 }
 
-fn conduct(
+fn wait_for_conduct(
     cluster: &DevTestCluster,
     what: &str,
     holds: impl Fn(&ConductOverview) -> bool,
@@ -93,7 +93,7 @@ fn a_double_voter_is_quarantined_its_case_verifies_offline_and_the_owners_lift_i
     cluster.kill(&[3]);
     adversary.arg("double-voter").arg("--config").arg(cluster.replica_file(3));
     cluster.replace_replica(3, adversary);
-    let overview = conduct(&cluster, "a quarantine", |it| {
+    let overview = wait_for_conduct(&cluster, "a quarantine", |it| {
         it.replicas[3].responses.contains(&ConductResponse::Quarantine)
     });
     assert!(overview.replicas[3].standing <= 40 && overview.replicas[..3].iter().all(|it| it.standing >= 60));
@@ -114,12 +114,12 @@ fn a_double_voter_is_quarantined_its_case_verifies_offline_and_the_owners_lift_i
 
     let shown = last_json_line(&run(&cluster, None, "replica show r3 --out case.json"), 0);
     assert_eq!(shown["summary"]["offences"][0]["kind"], "double_vote");
-    assert_eq!(last_json_line(&offline(&cluster, "replica verify case.json --root root.json"), 0), shown);
+    assert_eq!(last_json_line(&run_offline(&cluster, "replica verify case.json --root root.json"), 0), shown);
     let mut changed = fs::read(cluster.directory().join("case.json")).expect("it was written");
     let middle = changed.len() / 2;
     changed[middle] ^= 1;
     fs::write(cluster.directory().join("case.json"), changed).expect("the directory is writable");
-    last_json_line(&offline(&cluster, "replica verify case.json --root root.json"), 4);
+    last_json_line(&run_offline(&cluster, "replica verify case.json --root root.json"), 4);
     last_json_line(&run(&cluster, None, "replica show r4"), 2);
     let proposal = last_json_line(&run(&cluster, None, "cluster remove next.toml r3"), 0);
     assert_eq!(proposal["after"]["replicas"].as_array().map(Vec::len), Some(3));
@@ -132,7 +132,9 @@ fn a_double_voter_is_quarantined_its_case_verifies_offline_and_the_owners_lift_i
         reported["confirmed"] == true && reported["cycle"].as_u64() > Some(cycle + 3)
     });
     sign_until_approved(&cluster, "replica lift r3");
-    conduct(&cluster, "the lift", |it| !it.replicas[3].responses.contains(&ConductResponse::Quarantine));
+    wait_for_conduct(&cluster, "the lift", |it| {
+        !it.replicas[3].responses.contains(&ConductResponse::Quarantine)
+    });
     let false_statements = |reported: &Value| {
         reported["fact"]["noted"]["pattern"] == ConductPattern::FalseStatements.to_string()
     };
@@ -167,7 +169,7 @@ fn drill_until(cluster: &DevTestCluster, failure: &str, shows: impl Fn() -> bool
 #[test]
 fn each_drill_injects_its_fault_and_produces_a_report() {
     let mut cluster = start();
-    let engine = cluster.engine();
+    let engine = cluster.start_engine();
     let refused = run(&cluster, Some(0), "drill stop-leader r1");
     last_json_line(&refused, 4);
     let report = cluster.eventually("a drill to run to completion", || {
@@ -184,7 +186,7 @@ fn each_drill_injects_its_fault_and_produces_a_report() {
     };
     let failures: [(&str, &dyn Fn() -> bool); 5] = [
         ("stop-relay", &|| {
-            http::post(cluster.http(1), "/v1/samples", b"{}").is_some_and(|(code, _)| code == 503)
+            http::post(cluster.http_address(1), "/v1/samples", b"{}").is_some_and(|(code, _)| code == 503)
         }),
         ("stop-postgres", &|| {
             cluster.status(1).and_then(|it| it.store.failure).is_some_and(|it| it.contains("drill"))
@@ -235,12 +237,12 @@ fn submit_standby_root(
     );
     let fingerprint = proposal["fingerprint"].as_str().expect("it has one").replace(' ', "");
     for owner in 0..3 {
-        let key = Layout::of(cluster.directory().to_owned()).owner_key(owner);
+        let key = Layout::new(cluster.directory().to_owned()).owner_key(owner);
         let flags = format!(
             "--after {after} --owner-key {} --root {protocol}.json --fingerprint {fingerprint}",
             key.display()
         );
-        last_json_line(&offline(cluster, &format!("cluster sign {protocol}.toml {flags}")), 0);
+        last_json_line(&run_offline(cluster, &format!("cluster sign {protocol}.toml {flags}")), 0);
     }
     assert_eq!(
         last_json_line(&run(cluster, None, &format!("cluster submit {protocol}.json")), 0)["event"],
@@ -254,18 +256,19 @@ fn the_protocol_follows_the_threat_level_if_the_owners_signed_standby_roots() {
     sign_until_approved(&cluster, "replica set --switch off --switch-pause 10s");
     submit_standby_root(&cluster, "pbft", "root.json", |words| run(&cluster, None, words));
     submit_standby_root(&cluster, "hotstuff-2", "pbft.json", |words| {
-        offline(&cluster, &format!("{words} --after pbft.json"))
+        run_offline(&cluster, &format!("{words} --after pbft.json"))
     });
     cluster.kill(&[3]);
-    let waiting = conduct(&cluster, "the level for PBFT", |it| it.threat.level.protocol() == Protocol::Pbft);
+    let waiting =
+        wait_for_conduct(&cluster, "the level for PBFT", |it| it.threat.level.protocol() == Protocol::Pbft);
     assert_eq!((waiting.epoch.number(), waiting.standby.len()), (1, 2));
     let margin = cluster.status(0).and_then(|status| status.margin).expect("the replica is running");
     assert!(margin.failures <= 0 && margin.missing.contains(&ReplicaIndex::new(3)), "{margin}");
     // The epoch may finish before the last operator's request is confirmed.
     (0..3).for_each(|operator| drop(run(&cluster, Some(operator), "replica set --switch on")));
-    conduct(&cluster, "the second epoch", |it| it.epoch.number() >= 2);
+    wait_for_conduct(&cluster, "the second epoch", |it| it.epoch.number() >= 2);
     cluster.restart(3);
-    let back = conduct(&cluster, "the third epoch", |it| it.epoch.number() == 3);
+    let back = wait_for_conduct(&cluster, "the third epoch", |it| it.epoch.number() == 3);
     let switches: Vec<_> = back.threat.history.iter().filter_map(|change| Some(change.switch?.1)).collect();
     assert_eq!((switches, back.protocol), (vec![Protocol::Pbft, Protocol::HotStuff2], Protocol::HotStuff2));
     cluster.eventually("r3 to follow", || (cluster.status(3)?.epoch.number() == 3).then_some(()));

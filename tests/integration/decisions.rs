@@ -78,7 +78,7 @@ fn read_recording(file: &str) -> Vec<RecordedRequest> {
     requests
 }
 
-fn telemetry(requests: &[RecordedRequest]) -> RecordedTelemetry {
+fn decode_telemetry(requests: &[RecordedRequest]) -> RecordedTelemetry {
     let batches: Vec<(u64, Batch)> = requests
         .iter()
         .map(|request| {
@@ -195,7 +195,10 @@ impl InProcessCluster {
         let committee = Arc::new(committee);
         let window = genesis.parameters.window;
         let started_at = WindowIndex::containing(first, window).start(window);
-        let monitor = Monitor::new(MonitorParameters::of(genesis.rules, &genesis.parameters), started_at);
+        let monitor = Monitor::new(
+            MonitorParameters::from_cluster_parameters(genesis.rules, &genesis.parameters),
+            started_at,
+        );
         let cycle = |index: u16, key: &SecretKey| {
             let config = CycleConfig {
                 former: Vec::new(),
@@ -243,7 +246,7 @@ impl InProcessCluster {
     /// Commits submitted commands and delivers endorsements until none are left.
     fn settle(&mut self) {
         loop {
-            self.collect();
+            self.collect_cycle_outputs();
             let (commands, endorsements) =
                 (std::mem::take(&mut self.submitted), std::mem::take(&mut self.endorsements));
             if commands.is_empty() && endorsements.is_empty() {
@@ -272,7 +275,7 @@ impl InProcessCluster {
         }
     }
 
-    fn collect(&mut self) {
+    fn collect_cycle_outputs(&mut self) {
         for ((cycle, decisions), index) in self.cycles.iter_mut().zip(&mut self.decisions).zip(0..) {
             while let Some(output) = cycle.poll_output() {
                 match output {
@@ -338,7 +341,7 @@ const fn slots(slots: u32) -> DesiredState {
 
 #[test]
 fn the_incident_grows_the_pool_once_and_the_silent_scheduler_only_yields_findings() {
-    let decisions = decide(&telemetry(&incident_recording()), &genesis(), DeliveryOrder::AsRecorded);
+    let decisions = decide(&decode_telemetry(&incident_recording()), &genesis(), DeliveryOrder::AsRecorded);
     let [(issued_at, plan)] = decisions.plans.as_slice() else {
         panic!("one plan, not {:?}", decisions.plans);
     };
@@ -391,11 +394,11 @@ fn envelope(plan: &Plan) -> Vec<u8> {
 /// Runs the example policy on a Temporal task queue whose workers fall behind. The policy's hold times are
 /// set to zero, because the recording is too short for them.
 #[test]
-fn activities_that_wait_get_more_workers() {
+fn the_temporal_policy_adds_workers_when_activities_wait() {
     let text = include_str!("../../examples/policies/temporal.toml");
     let genesis =
         genesis_of(&text.replace("for = \"30s\"", "for = \"0s\"").replace("for = \"1m\"", "for = \"0s\""));
-    let telemetry = telemetry(&read_recording("tests/data/temporal-cumulative.otlp.gz"));
+    let telemetry = decode_telemetry(&read_recording("tests/data/temporal-cumulative.otlp.gz"));
     let decisions = decide(&telemetry, &genesis, DeliveryOrder::AsRecorded);
     let plans: Vec<_> =
         decisions.plans.iter().map(|(_, plan)| (plan.target.as_str(), plan.desired)).collect();
@@ -419,7 +422,7 @@ fn every_plan_is_replayed_and_explained_from_its_bundle_in_an_empty_directory() 
     on_trial.name = "on-trial".to_owned();
     on_trial.action.as_mut().expect("the policy has an action").controls.mode = PolicyMode::Shadow;
     genesis.policies.insert(0, on_trial);
-    let decisions = decide(&telemetry(&incident_recording()), &genesis, DeliveryOrder::AsRecorded);
+    let decisions = decide(&decode_telemetry(&incident_recording()), &genesis, DeliveryOrder::AsRecorded);
     assert!(!decisions.plans.is_empty());
     for (_, plan) in &decisions.plans {
         let bundle = decisions.bundles.iter().find(|bundle| Digest::of(bundle) == plan.evidence);
@@ -472,7 +475,7 @@ fn every_plan_is_replayed_and_explained_from_its_bundle_in_an_empty_directory() 
 
 #[test]
 fn the_order_and_batching_of_arrivals_change_no_plan_byte() {
-    let (telemetry, genesis) = (telemetry(&incident_recording()), genesis());
+    let (telemetry, genesis) = (decode_telemetry(&incident_recording()), genesis());
     let as_recorded = decide(&telemetry, &genesis, DeliveryOrder::AsRecorded);
     assert_eq!(as_recorded.plans.len(), 1);
     for seed in 1..=2 {
@@ -486,13 +489,13 @@ fn the_order_and_batching_of_arrivals_change_no_plan_byte() {
 }
 
 /// Returns a hashed name that retains nothing of the original.
-fn renamed(name: &str) -> String {
+fn hashed_name(name: &str) -> String {
     format!("x{}", &Digest::of(name.as_bytes()).to_string()[..12])
 }
 
 fn renamed_requests(requests: &[RecordedRequest], later: Millis) -> Vec<RecordedRequest> {
     let shift_ns = later.as_millis() * 1_000_000;
-    let names = Renamer { metric: &renamed, attribute: &|_, value| renamed(value) };
+    let names = Renamer { metric: &hashed_name, attribute: &|_, value| hashed_name(value) };
     let rename = |request: &RecordedRequest| {
         let (kind, encoding) = (request.content_type.as_deref(), request.content_encoding.as_deref());
         let body = rewrite(&request.body, kind, encoding, &|time| time + shift_ns, &names);
@@ -506,19 +509,21 @@ fn renamed_requests(requests: &[RecordedRequest], later: Millis) -> Vec<Recorded
 }
 
 fn renamed_genesis(mut genesis: Genesis) -> Genesis {
-    let target = |id: &TargetId| TargetId::new(renamed(id.as_str())).expect("a valid name");
+    let target = |id: &TargetId| TargetId::new(hashed_name(id.as_str())).expect("a valid name");
     for one in &mut genesis.targets {
         one.id = target(&one.id);
     }
     genesis.targets.sort_by(|one, other| one.id.cmp(&other.id));
     for policy in &mut genesis.policies {
-        policy.name = renamed(&policy.name);
+        policy.name = hashed_name(&policy.name);
         let selector = &mut policy.indicator.selector;
-        selector.name = renamed(&selector.name);
-        selector.source =
-            selector.source.as_ref().map(|source| SourceId::new(renamed(source.as_str())).expect("a name"));
+        selector.name = hashed_name(&selector.name);
+        selector.source = selector
+            .source
+            .as_ref()
+            .map(|source| SourceId::new(hashed_name(source.as_str())).expect("a name"));
         let renamed = |value: &AttributeValue| match value {
-            AttributeValue::Text(text) => AttributeValue::Text(renamed(text)),
+            AttributeValue::Text(text) => AttributeValue::Text(hashed_name(text)),
             AttributeValue::Bool(_) | AttributeValue::Integer(_) | AttributeValue::Other(_) => value.clone(),
         };
         let attributes = selector.attributes.iter().map(|(name, value)| (name.clone(), renamed(value)));
@@ -531,20 +536,20 @@ fn renamed_genesis(mut genesis: Genesis) -> Genesis {
 }
 
 #[test]
-fn a_copy_with_other_names_at_another_time_gives_the_same_decisions() {
+fn renaming_and_time_shifting_the_recording_changes_no_decision() {
     let (requests, genesis) = (incident_recording(), genesis());
-    let original = decide(&telemetry(&requests), &genesis, DeliveryOrder::AsRecorded);
+    let original = decide(&decode_telemetry(&requests), &genesis, DeliveryOrder::AsRecorded);
     let other_names = renamed_genesis(genesis.clone());
 
     let whole_windows = genesis.parameters.window.times(123_456);
-    let copy = telemetry(&renamed_requests(&requests, whole_windows));
+    let copy = decode_telemetry(&renamed_requests(&requests, whole_windows));
     let of_copy = decide(&copy, &other_names, DeliveryOrder::AsRecorded);
     assert_eq!(of_copy.without_names(), original.without_names());
-    assert_eq!(of_copy.plans[0].1.target.as_str(), renamed("airflow/extract_pool"));
+    assert_eq!(of_copy.plans[0].1.target.as_str(), hashed_name("airflow/extract_pool"));
 
     // The window boundaries are now shifted, so decisions may move by at most one window.
     for odd in [1_700, 8_800] {
-        let copy = telemetry(&renamed_requests(&requests, whole_windows.plus(Millis::new(odd))));
+        let copy = decode_telemetry(&renamed_requests(&requests, whole_windows.plus(Millis::new(odd))));
         let of_copy = decide(&copy, &other_names, DeliveryOrder::AsRecorded);
         let [(issued_at, plan)] = of_copy.plans.as_slice() else {
             panic!("one plan, not {:?}", of_copy.plans);

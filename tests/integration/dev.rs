@@ -15,7 +15,7 @@ use std::{
 
 use crate::harness::{
     cluster::{
-        AGENT, DevTestCluster, Options, READY, acquire_cluster_permit, port_flags, quorate, spawn_dev,
+        AGENT, DevTestCluster, Options, READY_FILE, acquire_cluster_permit, port_flags, quorate, spawn_dev,
         temp_directory,
     },
     poll,
@@ -37,7 +37,7 @@ fn flags(words: &[&str]) -> Vec<String> {
 fn assert_full_control_cycle(replicas: usize) {
     let size = CommitteeSize::new(replicas).expect("a valid committee size");
     let mut cluster = DevTestCluster::start(&Options { replicas: Some(replicas), ..Options::default() });
-    let engine = cluster.engine();
+    let engine = cluster.start_engine();
     cluster.wait_for_event("r0", "window_final", |reported| {
         reported["series"] != 0 && reported["reports"] == replicas
     });
@@ -68,7 +68,7 @@ fn thirteen_replicas_start_and_agree() {
     let speed = Some("4");
     let mut cluster =
         DevTestCluster::start(&Options { replicas: Some(13), speed, more, ..Options::default() });
-    let engine = cluster.engine();
+    let engine = cluster.start_engine();
     cluster.wait_for_event("r12", "window_final", |reported| reported["series"] != 0);
     drop(engine);
     cluster.shut_down();
@@ -121,7 +121,8 @@ enum Victim {
 /// Sends SIGKILL to a process of the cluster, and then to `quorate dev` itself.
 fn kill(directory: &Path, dev: &mut std::process::Child, victim: Victim) {
     let named = |name: &str| {
-        let ready: serde_json::Value = serde_json::from_slice(&fs::read(directory.join(READY)).ok()?).ok()?;
+        let ready: serde_json::Value =
+            serde_json::from_slice(&fs::read(directory.join(READY_FILE)).ok()?).ok()?;
         u32::try_from(ready["processes"][name].as_u64()?).ok()
     };
     let pid = match victim {
@@ -154,16 +155,16 @@ fn a_cluster_keeps_its_identity_across_ten_random_kills() {
     let mut first_root = None;
     let victims = [Starting, Starting, Starting, Starting, Dev, Replica, Starting, Postgres, Agent, Dev];
     for victim in victims {
-        let _ = fs::remove_file(directory.path().join(READY));
+        let _ = fs::remove_file(directory.path().join(READY_FILE));
         let mut dev = spawn_dev(directory.path(), &arguments);
         if victim != Starting {
-            let is_ready = || directory.path().join(READY).exists().then_some(());
-            assert!(poll(is_ready).is_some(), "{}", text(directory.path(), "dev.err"));
+            let is_ready = || directory.path().join(READY_FILE).exists().then_some(());
+            assert!(poll(is_ready).is_some(), "{}", read_text(directory.path(), "dev.err"));
         }
         // Kill after a random delay.
         std::thread::sleep(Duration::from_millis(draw.below(2_500)));
         let ended = dev.try_wait().expect("the child process can be awaited");
-        assert!(ended.is_none(), "{victim:?}: {}", text(directory.path(), "dev.err"));
+        assert!(ended.is_none(), "{victim:?}: {}", read_text(directory.path(), "dev.err"));
         kill(directory.path(), &mut dev, victim);
         let root = fs::read(directory.path().join("root.json")).ok();
         assert!(first_root.is_none() || first_root == root, "{victim:?}: the root has changed");
@@ -171,9 +172,10 @@ fn a_cluster_keeps_its_identity_across_ten_random_kills() {
     }
 
     let mut cluster = DevTestCluster::start_in(turn, directory, 4, &[]);
-    let engine = cluster.engine();
+    let engine = cluster.start_engine();
     engine.set_backlog(BACKLOG);
-    let root = VerifiedRoot::first(&first_root.expect("the cluster was created")).expect("the root is valid");
+    let root =
+        VerifiedRoot::verify_first(&first_root.expect("the cluster was created")).expect("the root is valid");
     cluster.wait_for_event(AGENT, "applied", |_| true);
     let before = cluster.status(0).expect("the replica is running");
     assert_eq!(before.cluster, root.committee().cluster());
@@ -218,7 +220,8 @@ fn leftover_files_do_not_block_a_later_start() {
     let mut arguments = flags(&["--replicas", "1", "--no-agents"]);
     arguments.extend(port_flags(1));
     let mut cluster = DevTestCluster::start_in(turn, directory, 1, &arguments);
-    let root = VerifiedRoot::first(cluster.text("root.json").as_bytes()).expect("the root is valid");
+    let root =
+        VerifiedRoot::verify_first(cluster.read_text("root.json").as_bytes()).expect("the root is valid");
     assert_eq!(root.committee().index_of(&key.public()).map(ReplicaIndex::as_u16), Some(0));
 
     // Leave stale Postgres lock files whose PID now belongs to another process.
@@ -240,17 +243,21 @@ fn leftover_files_do_not_block_a_later_start() {
     processes::signal(cluster.replica_process(0), Signal::STOP);
     processes::signal(cluster.dev_pid(), Signal::INT);
     cluster.eventually("the shutdown to start", || {
-        cluster.text("dev.out").contains("stopping replicas").then_some(())
+        cluster.read_text("dev.out").contains("stopping replicas").then_some(())
     });
     processes::signal(cluster.dev_pid(), Signal::INT);
     assert_eq!(cluster.wait_for_exit().code(), Some(1));
-    assert!(cluster.text("dev.err").contains("quorate: forced shutdown"), "{}", cluster.text("dev.err"));
+    assert!(
+        cluster.read_text("dev.err").contains("quorate: forced shutdown"),
+        "{}",
+        cluster.read_text("dev.err")
+    );
     cluster.eventually("all processes to end", || {
         all.iter().all(|pid| !processes::is_running(*pid)).then_some(())
     });
 }
 
-fn text(directory: &Path, name: &str) -> String {
+fn read_text(directory: &Path, name: &str) -> String {
     fs::read_to_string(directory.join(name)).unwrap_or_default()
 }
 
@@ -368,17 +375,30 @@ fn external_databases_are_created_reused_and_never_shared() {
     let kept = cluster.directory().join("replicas/r1/database.url");
     let mode = kept.metadata().expect("it is kept").permissions().mode() & 0o777;
     assert_eq!(mode, 0o600, "the URL holds a password");
-    let shown =
-        ["dev.out", "dev.err", "dev.json", READY, "events.jsonl", "logs/r0.log", "replicas/r0/replica.toml"];
+    let shown = [
+        "dev.out",
+        "dev.err",
+        "dev.json",
+        READY_FILE,
+        "events.jsonl",
+        "logs/r0.log",
+        "replicas/r0/replica.toml",
+    ];
     for name in shown {
-        assert!(!cluster.text(name).contains("sesame"), "{name} holds the password");
+        assert!(!cluster.read_text(name).contains("sesame"), "{name} holds the password");
     }
 
+    assert_unusable_database_urls_are_rejected(&template);
+    runtime.block_on(server.stop()).expect("it stops");
+}
+
+/// `template` is the URL template of databases that already belong to another cluster.
+fn assert_unusable_database_urls_are_rejected(template: &str) {
     let other = temp_directory();
     let poor = template.replace("user=quorate", "user=poor").replace("quorate_{", "poor_{");
     let nobody = template.replace("user=quorate", "user=ghost");
     let rows: [(&str, i32, &str); 8] = [
-        (&template, 1, "/quorate_r0: belongs to replica r0 of cluster "),
+        (template, 1, "/quorate_r0: belongs to replica r0 of cluster "),
         (
             &poor,
             1,
@@ -408,5 +428,4 @@ fn external_databases_are_created_reused_and_never_shared() {
         assert_eq!(code, Some(expected), "{reported}");
         assert!(reported.contains(words) && !reported.contains("sesame"), "{words:?} is not in {reported}");
     }
-    runtime.block_on(server.stop()).expect("it stops");
 }

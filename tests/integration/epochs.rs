@@ -88,7 +88,7 @@ impl EpochChangeFiles {
 }
 
 /// Sets up a new replica's directory as the deployment guide describes, and starts the replica.
-fn start_new(cluster: &mut ManualCluster, change: &EpochChangeFiles, index: usize) {
+fn start_new_replica(cluster: &mut ManualCluster, change: &EpochChangeFiles, index: usize) {
     let (home, http) = (cluster.layout.replica(index), cluster.http[index]);
     fs::copy(cluster.layout.replica(0).join("genesis.toml"), home.join("genesis.toml"))
         .expect("the test has write access");
@@ -129,7 +129,7 @@ fn four_parties_create_a_cluster_without_sharing_secrets_and_change_its_membersh
         run_in(&home, &[&change.draft], &change.substitute_paths(&command));
     }
     change.sign_and_submit(&cluster);
-    start_new(&mut cluster, &change, 4);
+    start_new_replica(&mut cluster, &change, 4);
     (0..5).for_each(|index| wait_for_epoch(&cluster, index, 2));
     let served = cluster.eventually("a plan at r4", || cluster.newest_plan(4));
     cluster.eventually("the others to serve it", || cluster.newest_plan(0).filter(|other| *other == served));
@@ -145,7 +145,7 @@ fn four_parties_create_a_cluster_without_sharing_secrets_and_change_its_membersh
     run_in(&home, &[], &commands[0]);
     run_with_replicas(&cluster.http[..3], &home, &[&change.draft], &change.substitute_paths(&commands[1]));
     change.sign_and_submit(&cluster);
-    start_new(&mut cluster, &change, 5);
+    start_new_replica(&mut cluster, &change, 5);
     [0, 1, 2, 4, 5].into_iter().for_each(|index| wait_for_epoch(&cluster, index, 3));
     assert_eq!(cluster.status(5).expect("the replica is running").replica, "r3");
 
@@ -185,7 +185,7 @@ fn recover_from_lost_quorum(cluster: &mut ManualCluster, port: u16) {
     run_in(&home, &[], &commands[0]);
     run_with_replicas(&cluster.http[..2], &home, &[&change.draft], &change.substitute_paths(&commands[1]));
     change.sign_and_submit(cluster);
-    start_new(cluster, &change, 6);
+    start_new_replica(cluster, &change, 6);
     [0, 1, 4, 6].into_iter().for_each(|index| wait_for_epoch(cluster, index, 4));
 
     // The lost blocks may have contained a stop request, so targets are held until their owner resumes them.
@@ -210,7 +210,7 @@ fn start_loaded_cluster() -> (ManualCluster, MockTelemetryEngine) {
 }
 
 /// Moves all four replicas to this epoch, and waits until they are in it.
-fn move_to(cluster: &ManualCluster, next: u64, protocol: &str) {
+fn move_to_epoch(cluster: &ManualCluster, next: u64, protocol: &str) {
     let change = EpochChangeFiles::for_epoch(cluster, next);
     let propose = change.substitute_paths(&format!("cluster propose next.toml --protocol {protocol}"));
     run_with_replicas(&cluster.http, cluster.directory.path(), &[], &propose);
@@ -223,12 +223,12 @@ fn move_to(cluster: &ManualCluster, next: u64, protocol: &str) {
 /// Has the owners sign and submit a root for the next epoch that changes nothing else. Returns the submitting
 /// process.
 fn submit_unchanged_root(cluster: &ManualCluster, change: &EpochChangeFiles) -> Child {
-    submit_to(&cluster.http, cluster, change)
+    sign_and_submit_to(&cluster.http, cluster, change)
 }
 
 /// Has the owners sign the current draft of the next root, and submit it to the replicas at `http`. Returns
 /// the submitting process.
-fn submit_to(http: &[SocketAddr], cluster: &ManualCluster, change: &EpochChangeFiles) -> Child {
+fn sign_and_submit_to(http: &[SocketAddr], cluster: &ManualCluster, change: &EpochChangeFiles) -> Child {
     let home = cluster.directory.path();
     let run = |command: &str| run_with_replicas(http, home, &[], &change.substitute_paths(command));
     let output = run("cluster propose next.toml");
@@ -395,7 +395,7 @@ async fn a_database_keeps_its_data_and_resumes_after_a_lost_quorum() {
     fs::write(&change.draft, lines.filter(is_left).collect::<Vec<_>>().join("\n"))
         .expect("the test has write access");
     assert!(
-        submit_to(&cluster.http[..2], &cluster, &change)
+        sign_and_submit_to(&cluster.http[..2], &cluster, &change)
             .wait()
             .expect("the child process can be awaited")
             .success()
@@ -415,13 +415,13 @@ fn agents_databases_and_windows_continue_in_the_next_epoch() {
     // Every window must be confirmed. At the usual speed its deadline is 1.5 s, which a busy machine can
     // miss.
     let cluster = cluster::DevTestCluster::start(&Options { speed: Some("5"), ..Options::default() });
-    let engine = cluster.engine();
+    let engine = cluster.start_engine();
     engine.set_backlog(BACKLOG);
     let first = cluster.wait_for_event(AGENT, "applied", |_| true);
 
     // Renew the root with the same replicas and a later expiry.
-    let (layout, home) = (Layout::of(cluster.directory().to_owned()), cluster.directory().to_owned());
-    let http: Vec<SocketAddr> = (0..REPLICAS).map(|index| cluster.http(index)).collect();
+    let (layout, home) = (Layout::new(cluster.directory().to_owned()), cluster.directory().to_owned());
+    let http: Vec<SocketAddr> = (0..REPLICAS).map(|index| cluster.http_address(index)).collect();
     let run = |command: &str| run_with_replicas(&http, &home, &[], command);
     let output = run("cluster propose next.toml");
     let fingerprint = output

@@ -23,7 +23,7 @@ use sqlx::{Connection as _, PgConnection};
 fn every_replica_records_evidence_of_a_double_vote_and_it_verifies_offline() {
     let mut adversary = Command::new(adversaries::program());
     let mut cluster = DevTestCluster::start(&Options { no_agents: true, ..Options::default() });
-    let engine = cluster.engine();
+    let engine = cluster.start_engine();
     cluster.wait_for_event("r0", "window_final", |reported| reported["reports"] == REPLICAS);
     // First restart an honest replica, which must not produce evidence.
     cluster.kill(&[2]);
@@ -45,15 +45,21 @@ fn every_replica_records_evidence_of_a_double_vote_and_it_verifies_offline() {
     cluster.wait_for_event("r1", "evidence", |reported| {
         reported["digest"] == digest.as_str() && reported["offender"] == "r3"
     });
-    let metrics = http::get(cluster.http(0), "/metrics").expect("the server responds");
+    let metrics = http::get(cluster.http_address(0), "/metrics").expect("the server responds");
     let metrics = String::from_utf8(metrics).expect("it is text");
     let counted =
         metrics.lines().find(|line| line.starts_with("quorate_evidence_total{kind=\"double_vote\"}"));
     assert!(counted.is_some(), "{metrics}");
 
-    let listed = evidence(&cluster, &["list", "--replica", &format!("http://{}", cluster.http(1))]);
+    let listed = run_evidence_command(
+        &cluster,
+        &["list", "--replica", &format!("http://{}", cluster.http_address(1))],
+    );
     assert!(String::from_utf8_lossy(&listed.stdout).contains(&digest), "{listed:?}");
-    let shown = evidence(&cluster, &["show", &digest, "--replica", &format!("http://{}", cluster.http(1))]);
+    let shown = run_evidence_command(
+        &cluster,
+        &["show", &digest, "--replica", &format!("http://{}", cluster.http_address(1))],
+    );
     assert_eq!(shown.status.code(), Some(0), "{shown:?}");
     let stored = cluster.eventually("the proof in Postgres", || stored_evidence(&cluster, 0, &digest));
     assert_eq!(stored, shown.stdout, "the document is the same wherever it is kept");
@@ -76,7 +82,7 @@ fn first_double_vote(cluster: &DevTestCluster, index: usize) -> Option<EvidenceS
 }
 
 /// Runs a subcommand of `quorate evidence`.
-fn evidence(cluster: &DevTestCluster, words: &[&str]) -> Output {
+fn run_evidence_command(cluster: &DevTestCluster, words: &[&str]) -> Output {
     let mut command = quorate();
     command.current_dir(cluster.directory()).arg("evidence").args(words);
     command.output().expect("the command runs")
@@ -85,9 +91,9 @@ fn evidence(cluster: &DevTestCluster, words: &[&str]) -> Output {
 /// Verifies the document offline and returns the exit code.
 fn verify_offline(cluster: &DevTestCluster, file: &Path, document: &[u8]) -> Option<i32> {
     fs::write(file, document).expect("the directory is writable");
-    let root = Layout::of(cluster.directory().to_owned()).root();
+    let root = Layout::new(cluster.directory().to_owned()).root();
     let words = ["verify", &file.display().to_string(), "--root", &root.display().to_string()];
-    evidence(cluster, &words).status.code()
+    run_evidence_command(cluster, &words).status.code()
 }
 
 /// Returns the evidence document stored in a replica's database.

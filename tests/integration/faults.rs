@@ -27,7 +27,7 @@ use serde_json::Value;
 const BACKLOG: i64 = 30;
 
 /// A backlog that has grown but is still below the example policy's threshold of 20.
-const GROWING: i64 = 15;
+const BACKLOG_BELOW_THRESHOLD: i64 = 15;
 
 /// Waits until the cluster closes a window with telemetry reported by all replicas.
 fn wait_for_telemetry(cluster: &DevTestCluster) {
@@ -43,9 +43,9 @@ fn signers(reported: &Value) -> Vec<&str> {
 #[test]
 fn a_replica_killed_in_the_middle_of_an_incident_stops_nothing_and_catches_up() {
     let mut cluster = DevTestCluster::start(&Options::default());
-    let engine = cluster.engine();
+    let engine = cluster.start_engine();
     wait_for_telemetry(&cluster);
-    engine.set_backlog(GROWING);
+    engine.set_backlog(BACKLOG_BELOW_THRESHOLD);
     cluster.kill(&[3]);
     engine.set_backlog(BACKLOG);
 
@@ -83,7 +83,7 @@ fn without_a_quorum_nothing_is_certified_and_the_agent_rolls_back_until_heads_re
         ("plans_per_hour = 6", "plans_per_hour = 600"),
     ];
     let mut cluster = DevTestCluster::start(&Options { policy, ..Options::default() });
-    let engine = cluster.engine();
+    let engine = cluster.start_engine();
     wait_for_telemetry(&cluster);
     engine.set_backlog(BACKLOG);
     cluster.wait_for_event(AGENT, "applied", |_| true);
@@ -141,7 +141,7 @@ fn without_a_quorum_nothing_is_certified_and_the_agent_rolls_back_until_heads_re
 fn killing_all_replicas_at_once_causes_no_equivocation_and_changes_no_plan() {
     let all: Vec<usize> = (0..REPLICAS).collect();
     let mut cluster = DevTestCluster::start(&Options::default());
-    let engine = cluster.engine();
+    let engine = cluster.start_engine();
     wait_for_telemetry(&cluster);
     engine.set_backlog(BACKLOG);
     cluster.wait_for_event("r0", "plan_derived", |_| true);
@@ -174,7 +174,7 @@ fn killing_all_replicas_at_once_causes_no_equivocation_and_changes_no_plan() {
 fn a_forging_replica_affects_neither_observations_nor_plans_and_is_identified() {
     let mut forger = Command::new(adversaries::program());
     let mut cluster = DevTestCluster::start(&Options::default());
-    let engine = cluster.engine();
+    let engine = cluster.start_engine();
     wait_for_telemetry(&cluster);
     cluster.kill(&[3]);
     forger.arg("forger").arg("--config").arg(cluster.replica_file(3));
@@ -214,7 +214,7 @@ fn a_cycle_is_one_trace_over_a_quorum_of_replicas_and_the_agent() {
     let collector = MockTraceCollector::start();
     let options = Options { otlp_traces: Some(collector.url()), ..Options::default() };
     let mut cluster = DevTestCluster::start(&options);
-    let engine = cluster.engine();
+    let engine = cluster.start_engine();
     wait_for_telemetry(&cluster);
     engine.set_backlog(BACKLOG);
     let applied = cluster.wait_for_event(AGENT, "applied", |_| true);
@@ -223,7 +223,7 @@ fn a_cycle_is_one_trace_over_a_quorum_of_replicas_and_the_agent() {
     let trace = trace_id(status.cluster, seq).to_bytes();
     // A process may post the spans of one cycle in several requests.
     cluster.eventually("the cycle's spans of all processes", || {
-        let instances = collector.instances(&trace);
+        let instances = collector.span_names_by_instance(&trace);
         let is_whole = |name: &str| {
             instances.get(name).is_some_and(|spans| spans.contains("observe") && spans.contains("decide"))
         };
@@ -234,13 +234,13 @@ fn a_cycle_is_one_trace_over_a_quorum_of_replicas_and_the_agent() {
     drop(engine);
     processes::signal(cluster.dev_pid(), Signal::INT);
     assert_eq!(cluster.wait_for_exit().code(), Some(0));
-    assert_eq!((collector.orphans(), collector.malformed()), (vec![], 0));
+    assert_eq!((collector.orphans(), collector.malformed_body_count()), (vec![], 0));
 }
 
 #[test]
 fn sigint_stops_the_whole_cluster_and_a_second_start_resumes_it() {
     let mut cluster = DevTestCluster::start(&Options::default());
-    let engine = cluster.engine();
+    let engine = cluster.start_engine();
     wait_for_telemetry(&cluster);
     let before = cluster.status(0).expect("the replica is running");
 

@@ -33,15 +33,15 @@ async fn serve(router: Router) -> String {
     format!("http://{address}")
 }
 
-fn dag(number: usize) -> String {
+fn dag_name(number: usize) -> String {
     format!("warehouse_nightly_export_{number:05}")
 }
 
 /// Starts a mock Airflow with these DAGs, and returns the arguments to discover them. The mock returns
 /// shorter pages than requested.
-async fn airflow(dags: Range<usize>) -> String {
+async fn start_mock_airflow(dags: Range<usize>) -> String {
     let page = move |Query(asked): QueryParameters| async move {
-        let one = |number| json!({"dag_id": dag(number), "is_paused": false, "is_stale": false, "has_import_errors": false});
+        let one = |number| json!({"dag_id": dag_name(number), "is_paused": false, "is_stale": false, "has_import_errors": false});
         let page: Vec<Value> =
             dags.clone().skip(asked["offset"].parse().expect("a number")).take(70).map(one).collect();
         Json(json!({"dags": page, "total_entries": dags.len()}))
@@ -166,7 +166,7 @@ async fn a_short_policy_file_serves_a_fleet_from_creation_into_the_next_epoch() 
     let home = directory.path();
     fs::write(home.join("policy.toml"), EXAMPLE).expect("the test has write access");
     let agent = Digest::from_bytes(SecretKey::from_seed(&[7; 32]).public().to_bytes());
-    let arguments = format!("{} --agent {agent} --write", airflow(0..count).await);
+    let arguments = format!("{} --agent {agent} --write", start_mock_airflow(0..count).await);
     let text = discover(home, &arguments, 0, &format!("instances: {count}, in shadow: {count}"));
     let text = text.replace(", mode = \"shadow\"", "");
     fs::write(home.join("policy.toml"), &text).expect("the test has write access");
@@ -181,7 +181,7 @@ async fn a_short_policy_file_serves_a_fleet_from_creation_into_the_next_epoch() 
     fs::copy(layout.root(), home.join("root.json")).expect("the test has write access");
 
     // Replace half of the DAGs in one request, which exceeds the size limit for all other documents.
-    let arguments = format!("{} --write", airflow(half..half + count).await);
+    let arguments = format!("{} --write", start_mock_airflow(half..half + count).await);
     discover(home, &arguments, 0, &format!("{half} to add in shadow, {half} to remove"));
     let diff = run("policy diff policy.toml --root root.json");
     assert_contains(&diff, &format!("in shadow: {half}; {half} new"));
@@ -193,7 +193,7 @@ async fn a_short_policy_file_serves_a_fleet_from_creation_into_the_next_epoch() 
         );
     }
 
-    let (old, new, quiet) = (dag(half), dag(count), dag(half + 1));
+    let (old, new, quiet) = (dag_name(half), dag_name(count), dag_name(half + 1));
     let target = |cluster: &ManualCluster, index, dag: &str| {
         cluster.status(index)?.targets.into_iter().find(|target| target.target.as_str().ends_with(dag))
     };

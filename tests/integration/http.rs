@@ -42,13 +42,13 @@ use tokio::{
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A short server timeout that tests expect to expire.
-const SHORT: Duration = Duration::from_millis(200);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The delay between two bytes from a slow client. It is too short to trigger any stall timeout.
-const PAUSE: Duration = Duration::from_millis(20);
+const SLOW_CLIENT_PAUSE: Duration = Duration::from_millis(20);
 
 /// A response size that exceeds the socket buffers on both sides.
-const LARGE: usize = 64 * 1024 * 1024;
+const LARGE_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 
 struct HttpTestServer {
     address: SocketAddr,
@@ -63,7 +63,7 @@ impl HttpTestServer {
             .route("/", get(async || "here"))
             .route("/echo", post(async |body: Bytes| body))
             .route("/ignore", post(async || "not read"))
-            .route("/large", get(async || vec![b'x'; LARGE]))
+            .route("/large", get(async || vec![b'x'; LARGE_RESPONSE_BYTES]))
             .route("/never", get(std::future::pending::<()>))
             .route("/api/v1/lineage", get(std::future::pending::<()>));
         let listener = listen((Ipv4Addr::LOCALHOST, 0).into()).await.expect("a free port");
@@ -89,7 +89,7 @@ impl HttpTestServer {
     async fn wait_for_count(&self, cut: TerminationReason, at_least: u64) {
         let counted = async {
             while self.counters.terminations(cut) < at_least {
-                sleep(PAUSE).await;
+                sleep(SLOW_CLIENT_PAUSE).await;
             }
         };
         let waited = timeout(TIMEOUT, counted).await;
@@ -130,7 +130,7 @@ async fn read_until(stream: &mut TcpStream, text: &str) -> String {
     read
 }
 
-fn post_head(path: &str, more: &str) -> String {
+fn post_request_head(path: &str, more: &str) -> String {
     format!("POST {path} HTTP/1.1\r\nhost: x\r\n{more}\r\n")
 }
 
@@ -140,12 +140,12 @@ async fn oversized_and_malformed_requests_get_the_right_status() {
     let running = HttpTestServer::start(ServerLimits::default(), None).await;
     let get = |target: &str, more: &str| format!("GET {target} HTTP/1.1\r\nhost: x\r\n{more}\r\n");
     let fields = |count: usize| (0..count).map(|n| format!("f{n}: x\r\n")).collect::<String>();
-    let chunked = |body: &str| post_head("/echo", "transfer-encoding: chunked\r\n") + body;
+    let chunked = |body: &str| post_request_head("/echo", "transfer-encoding: chunked\r\n") + body;
     let close = "connection: close\r\n";
     let rows = [
         ("plain", get("/", close), 200, None),
         ("no such route", get("/nowhere", close), 404, None),
-        ("another method", post_head("/", close), 405, None),
+        ("another method", post_request_head("/", close), 405, None),
         ("many fields", get("/", &(fields(62) + close)), 200, None),
         ("too many fields", get("/", &(fields(64) + close)), 431, Some(HeadTooLarge)),
         ("a long field", get("/", &format!("f: {}\r\n", "x".repeat(40_000))), 431, Some(HeadTooLarge)),
@@ -159,17 +159,27 @@ async fn oversized_and_malformed_requests_get_the_right_status() {
         ("a space in a field's name", get("/", "bad name: x\r\n"), 400, Some(Malformed)),
         ("a folded field", get("/", "a: b\r\n c\r\n"), 400, Some(Malformed)),
         ("a null", get("/", "a: b\0\r\n"), 400, Some(Malformed)),
-        ("no length", post_head("/echo", "content-length: x\r\n"), 400, Some(Malformed)),
-        ("a signed length", post_head("/echo", "content-length: +4\r\n"), 400, Some(Malformed)),
+        ("no length", post_request_head("/echo", "content-length: x\r\n"), 400, Some(Malformed)),
+        ("a signed length", post_request_head("/echo", "content-length: +4\r\n"), 400, Some(Malformed)),
         (
             "two lengths",
-            post_head("/echo", "content-length: 4\r\ncontent-length: 5\r\n"),
+            post_request_head("/echo", "content-length: 4\r\ncontent-length: 5\r\n"),
             400,
             Some(Malformed),
         ),
-        ("an unknown coding", post_head("/echo", "transfer-encoding: gzip\r\n"), 400, Some(Malformed)),
+        (
+            "an unknown coding",
+            post_request_head("/echo", "transfer-encoding: gzip\r\n"),
+            400,
+            Some(Malformed),
+        ),
         ("a chunk of no size", chunked("x\r\n"), 400, None),
-        ("a large length", post_head("/echo", "content-length: 6000000\r\n"), 413, Some(BodyTooLarge)),
+        (
+            "a large length",
+            post_request_head("/echo", "content-length: 6000000\r\n"),
+            413,
+            Some(BodyTooLarge),
+        ),
         ("large chunks", chunked(&format!("{:x}\r\n{}", 6_000_000, "x".repeat(6_000_000))), 413, None),
     ];
     for (what, bytes, status, cut) in rows {
@@ -200,7 +210,8 @@ async fn http_1_0_pipelining_and_expect_continue_clients_are_served() {
     assert!(answer.ends_with("last"), "{answer}");
     // A client that sends `Expect: 100-continue` gets the interim response, and its body is accepted.
     let mut stream = running.connect().await;
-    let head = post_head("/echo", "expect: 100-continue\r\nconnection: close\r\ncontent-length: 4\r\n");
+    let head =
+        post_request_head("/echo", "expect: 100-continue\r\nconnection: close\r\ncontent-length: 4\r\n");
     stream.write_all(head.as_bytes()).await.expect("the server reads");
     read_until(&mut stream, "100 Continue").await;
     stream.write_all(b"body").await.expect("the server reads");
@@ -215,7 +226,8 @@ async fn a_client_that_is_still_writing_gets_an_early_response_and_its_body_is_n
     // requests of this size.
     for (requests, status, end) in [(50_000, 200, "not read"), (1_400_000, 413, "the body is too large\"}")] {
         let hidden = "GET /never HTTP/1.1\r\nhost: x\r\n\r\n".repeat(requests);
-        let request = post_head("/ignore", &format!("content-length: {}\r\n", hidden.len())) + &hidden;
+        let request =
+            post_request_head("/ignore", &format!("content-length: {}\r\n", hidden.len())) + &hidden;
         let answer = running.exchange(request.as_bytes()).await;
         assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")) && answer.ends_with(end), "{answer}");
         assert_eq!(answer.matches("HTTP/1.1").count(), 1, "{answer}");
@@ -243,45 +255,45 @@ async fn slow_clients_are_disconnected_by_the_timeout_that_they_exceed() {
     };
     let usual = ServerLimits::default;
     let half_head = || "GET / HTTP/1.1\r\nhost:".to_owned();
-    let body_head = || post_head("/echo", "content-length: 1000\r\n");
+    let body_head = || post_request_head("/echo", "content-length: 1000\r\n");
     let rows = [
-        (Rests(String::new()), ServerLimits { header: SHORT, ..usual() }, HeaderTimeout, ""),
-        (Rests(half_head()), ServerLimits { header: SHORT, ..usual() }, HeaderTimeout, ""),
-        (Trickles(half_head(), "x"), ServerLimits { header: SHORT, ..usual() }, HeaderTimeout, ""),
+        (Rests(String::new()), ServerLimits { header: SHORT_TIMEOUT, ..usual() }, HeaderTimeout, ""),
+        (Rests(half_head()), ServerLimits { header: SHORT_TIMEOUT, ..usual() }, HeaderTimeout, ""),
+        (Trickles(half_head(), "x"), ServerLimits { header: SHORT_TIMEOUT, ..usual() }, HeaderTimeout, ""),
         (
             Rests("GET / HTTP/1.1\r\nhost: x\r\n\r\n".to_owned()),
-            ServerLimits { idle: SHORT, ..usual() },
+            ServerLimits { idle: SHORT_TIMEOUT, ..usual() },
             IdleTimeout,
             "200",
         ),
         (
             Trickles("GET / HTTP/1.1\r\nhost: x\r\n\r\nGET / HTTP/1.1\r\na:".to_owned(), "x"),
-            ServerLimits { header: SHORT, ..usual() },
+            ServerLimits { header: SHORT_TIMEOUT, ..usual() },
             HeaderTimeout,
             "200",
         ),
-        (Rests(body_head()), ServerLimits { body_stall: SHORT, ..usual() }, BodyStalled, "408"),
-        (Trickles(body_head(), "x"), ServerLimits { body: SHORT, ..usual() }, BodyTimeout, "408"),
+        (Rests(body_head()), ServerLimits { body_stall: SHORT_TIMEOUT, ..usual() }, BodyStalled, "408"),
+        (Trickles(body_head(), "x"), ServerLimits { body: SHORT_TIMEOUT, ..usual() }, BodyTimeout, "408"),
         (
-            Trickles(post_head("/echo", "transfer-encoding: chunked\r\n"), "1\r\nx\r\n"),
-            ServerLimits { body: SHORT, ..usual() },
+            Trickles(post_request_head("/echo", "transfer-encoding: chunked\r\n"), "1\r\nx\r\n"),
+            ServerLimits { body: SHORT_TIMEOUT, ..usual() },
             BodyTimeout,
             "408",
         ),
         (
             Rests("GET /never HTTP/1.1\r\nhost: x\r\n\r\n".to_owned()),
-            ServerLimits { request: SHORT, idle: SHORT, ..usual() },
+            ServerLimits { request: SHORT_TIMEOUT, idle: SHORT_TIMEOUT, ..usual() },
             RequestTimeout,
             "503",
         ),
         (
             Rests("GET /never?after=1&wait=9 HTTP/1.1\r\nhost: x\r\n\r\n".to_owned()),
-            ServerLimits { long_poll: SHORT, idle: SHORT, ..usual() },
+            ServerLimits { long_poll: SHORT_TIMEOUT, idle: SHORT_TIMEOUT, ..usual() },
             RequestTimeout,
             "503",
         ),
-        (NeverReads, ServerLimits { answer_stall: SHORT, ..usual() }, AnswerNotTaken, ""),
-        (SipsTheAnswer, ServerLimits { answer: SHORT, ..usual() }, AnswerNotTaken, "200"),
+        (NeverReads, ServerLimits { answer_stall: SHORT_TIMEOUT, ..usual() }, AnswerNotTaken, ""),
+        (SipsTheAnswer, ServerLimits { answer: SHORT_TIMEOUT, ..usual() }, AnswerNotTaken, "200"),
     ];
     for (row, (slow, bounds, cut, status)) in rows.into_iter().enumerate() {
         let running = HttpTestServer::start(bounds, None).await;
@@ -309,7 +321,7 @@ async fn run_slow_client(stream: &mut TcpStream, slow: SlowClientBehaviour) -> S
             let mut read = Vec::new();
             let trickle = async {
                 while writing.write_all(again.as_bytes()).await.is_ok() {
-                    sleep(PAUSE).await;
+                    sleep(SLOW_CLIENT_PAUSE).await;
                 }
             };
             // Ignore errors: the data read so far is kept either way.
@@ -325,7 +337,7 @@ async fn run_slow_client(stream: &mut TcpStream, slow: SlowClientBehaviour) -> S
             let (mut read, mut sip) = (Vec::new(), [0; 1024]);
             while let Ok(count @ 1..) = stream.read(&mut sip).await {
                 read.extend_from_slice(&sip[..count]);
-                sleep(PAUSE / 20).await;
+                sleep(SLOW_CLIENT_PAUSE / 20).await;
             }
             String::from_utf8_lossy(&read).into_owned()
         }
@@ -337,14 +349,14 @@ async fn a_large_response_reaches_a_client_that_reads_it() {
     let bounds = ServerLimits { answer_stall: TIMEOUT, answer: TIMEOUT, ..ServerLimits::default() };
     let running = HttpTestServer::start(bounds, None).await;
     let answer = running.exchange(b"GET /large HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
-    assert_eq!(answer.len() - answer.find("\r\n\r\n").expect("a head") - 4, LARGE);
+    assert_eq!(answer.len() - answer.find("\r\n\r\n").expect("a head") - 4, LARGE_RESPONSE_BYTES);
     running.stop().await;
 }
 
 #[tokio::test]
 async fn a_timed_out_lineage_request_gets_429_without_retry_after() {
     let running =
-        HttpTestServer::start(ServerLimits { request: SHORT, ..ServerLimits::default() }, None).await;
+        HttpTestServer::start(ServerLimits { request: SHORT_TIMEOUT, ..ServerLimits::default() }, None).await;
     let mut stream = running.connect().await;
     let request = b"GET /api/v1/lineage HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
     stream.write_all(request).await.expect("the server reads");
@@ -390,7 +402,7 @@ async fn per_address_and_total_connection_limits_are_enforced() {
     // Permits are released as soon as the server detects that the connections are closed.
     let again = async {
         while !server_responds(&running).await {
-            sleep(PAUSE).await;
+            sleep(SLOW_CLIENT_PAUSE).await;
         }
     };
     timeout(TIMEOUT, again).await.expect("the permits of closed connections are released");
@@ -403,9 +415,10 @@ async fn server_responds(running: &HttpTestServer) -> bool {
 
 #[tokio::test]
 async fn slow_clients_do_not_delay_shutdown() {
-    let running = HttpTestServer::start(ServerLimits { drain: SHORT, ..ServerLimits::default() }, None).await;
+    let running =
+        HttpTestServer::start(ServerLimits { drain: SHORT_TIMEOUT, ..ServerLimits::default() }, None).await;
     let mut open = Vec::new();
-    let body = post_head("/echo", "content-length: 9\r\n");
+    let body = post_request_head("/echo", "content-length: 9\r\n");
     for text in
         ["", "GET / HT", "GET /never HTTP/1.1\r\nhost: x\r\n\r\n", &body, "GET /large HTTP/1.1\r\n\r\n"]
     {
@@ -419,7 +432,7 @@ async fn slow_clients_do_not_delay_shutdown() {
     let (counters, all) = (Arc::clone(&running.counters), open.len() as u64 + 1);
     let connected = async {
         while counters.open_connections() < all {
-            sleep(PAUSE).await;
+            sleep(SLOW_CLIENT_PAUSE).await;
         }
     };
     timeout(TIMEOUT, connected).await.expect("all are accepted");
@@ -437,7 +450,7 @@ fn tls_file(name: &str) -> PathBuf {
 }
 
 /// Copies a test certificate and its key into the directory. Only the current user can read the key.
-fn put_certificate(directory: &Path, name: &str) -> TlsFiles {
+fn copy_certificate(directory: &Path, name: &str) -> TlsFiles {
     let files = TlsFiles { certificate: directory.join("server.pem"), key: directory.join("server.key") };
     fs::copy(tls_file(&format!("{name}.pem")), &files.certificate).expect("the directory is writable");
     fs::copy(tls_file(&format!("{name}.key")), &files.key).expect("the directory is writable");
@@ -451,7 +464,7 @@ async fn https_get(
     host: &str,
 ) -> Result<HttpResponse, HttpError> {
     let settings = ClientSettings { ca: ca.map(tls_file), ..ClientSettings::default() };
-    let client = HttpClient::with(&settings).expect("the files are there");
+    let client = HttpClient::from_settings(&settings).expect("the files are there");
     let address = format!("https://{host}:{}/", running.address.port());
     let bounds = quorate_runtime::http::client::ResponseLimits { timeout: TIMEOUT, body_bytes: 100 };
     client.get(&address, bounds).await
@@ -460,7 +473,7 @@ async fn https_get(
 #[tokio::test]
 async fn a_client_trusts_only_its_ca_and_the_requested_host_name() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let tls = || Tls::start(put_certificate(directory.path(), "local")).expect("the files are right");
+    let tls = || Tls::start(copy_certificate(directory.path(), "local")).expect("the files are right");
     let running = HttpTestServer::start(ServerLimits::default(), Some(tls())).await;
     for host in ["127.0.0.1", "localhost"] {
         let answer = https_get(&running, Some("ca.pem"), host).await.expect("it is trusted");
@@ -475,9 +488,11 @@ async fn a_client_trusts_only_its_ca_and_the_requested_host_name() {
     assert_eq!(running.exchange(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await.find("200"), None);
     running.wait_for_count(TerminationReason::HandshakeFailed, 3).await;
     running.stop().await;
-    let impatient =
-        HttpTestServer::start(ServerLimits { handshake: SHORT, ..ServerLimits::default() }, Some(tls()))
-            .await;
+    let impatient = HttpTestServer::start(
+        ServerLimits { handshake: SHORT_TIMEOUT, ..ServerLimits::default() },
+        Some(tls()),
+    )
+    .await;
     assert_eq!(impatient.exchange(b"").await, "");
     impatient.wait_for_count(TerminationReason::HandshakeTimeout, 1).await;
     impatient.stop().await;
@@ -486,14 +501,14 @@ async fn a_client_trusts_only_its_ca_and_the_requested_host_name() {
 #[tokio::test]
 async fn a_new_certificate_is_reloaded_without_a_restart_and_an_invalid_one_is_ignored() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let tls = Tls::start(put_certificate(directory.path(), "elsewhere")).expect("the files are right");
+    let tls = Tls::start(copy_certificate(directory.path(), "elsewhere")).expect("the files are right");
     let running = HttpTestServer::start(ServerLimits::default(), Some(tls)).await;
     let refused = https_get(&running, Some("ca.pem"), "127.0.0.1").await;
     assert!(matches!(refused, Err(HttpError::Untrusted { .. })), "another name: {refused:?}");
-    put_certificate(directory.path(), "local");
+    copy_certificate(directory.path(), "local");
     let trusted = async {
         while https_get(&running, Some("ca.pem"), "127.0.0.1").await.is_err() {
-            sleep(PAUSE).await;
+            sleep(SLOW_CLIENT_PAUSE).await;
         }
     };
     timeout(TIMEOUT, trusted).await.expect("the new certificate is in use");
@@ -506,7 +521,7 @@ async fn a_new_certificate_is_reloaded_without_a_restart_and_an_invalid_one_is_i
 
 /// Creates a token with these scopes, adds it to `tokens.json`, and writes it to a separate file. Returns
 /// that file's path.
-fn put_token(directory: &Path, name: &str, scopes: &[TokenScope]) -> PathBuf {
+fn create_token_file(directory: &Path, name: &str, scopes: &[TokenScope]) -> PathBuf {
     let token = Token::generate().expect("random numbers");
     let listed = ListedToken {
         name: name.parse().expect("a valid name"),
@@ -526,11 +541,11 @@ fn put_token(directory: &Path, name: &str, scopes: &[TokenScope]) -> PathBuf {
 #[tokio::test]
 async fn tokens_grant_access_by_scope_until_they_are_revoked() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let reader = put_token(directory.path(), "reader", &[TokenScope::Read]);
-    let engine = put_token(directory.path(), "engine", &[TokenScope::Ingest]);
+    let reader = create_token_file(directory.path(), "reader", &[TokenScope::Read]);
+    let engine = create_token_file(directory.path(), "engine", &[TokenScope::Ingest]);
     let tokens = directory.path().join("tokens.json");
     let config = ListenerConfig {
-        tls: Some(put_certificate(directory.path(), "local")),
+        tls: Some(copy_certificate(directory.path(), "local")),
         tokens: Some(tokens.clone()),
     };
     let listener = listen((Ipv4Addr::LOCALHOST, 0).into()).await.expect("a free port");
@@ -545,7 +560,7 @@ async fn tokens_grant_access_by_scope_until_they_are_revoked() {
             token_file: token_file.map(Path::to_owned),
             ..ClientSettings::default()
         };
-        let client = HttpClient::with(&settings).expect("the files are there");
+        let client = HttpClient::from_settings(&settings).expect("the files are there");
         let bounds = quorate_runtime::http::client::ResponseLimits { timeout: TIMEOUT, body_bytes: 1_000 };
         let answer =
             client.get(&format!("https://{address}{path}"), bounds).await.expect("the server responds");
@@ -558,14 +573,14 @@ async fn tokens_grant_access_by_scope_until_they_are_revoked() {
     let becomes = async |token: &Path, expected: u16| {
         let wait = async {
             while status("/v1/status", Some(token)).await != expected {
-                sleep(PAUSE).await;
+                sleep(SLOW_CLIENT_PAUSE).await;
             }
         };
         timeout(TIMEOUT, wait).await.expect("the change to the token list takes effect");
     };
     revoke_token(&tokens, &"reader".parse().expect("a name")).expect("it is listed");
     becomes(&reader, 401).await;
-    let operator = put_token(directory.path(), "operator", &[TokenScope::Operator]);
+    let operator = create_token_file(directory.path(), "operator", &[TokenScope::Operator]);
     becomes(&operator, 200).await;
     assert_eq!(status("/v1/status", Some(&reader)).await, 401, "it stays revoked");
     stop.send_replace(true);
@@ -636,8 +651,8 @@ fn a_token_is_shown_once_and_kept_as_a_hash() {
 #[test]
 fn commands_refuse_insecure_listeners_and_connections() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    put_certificate(directory.path(), "local");
-    let token = put_token(directory.path(), "reader", &[TokenScope::Read]).display().to_string();
+    copy_certificate(directory.path(), "local");
+    let token = create_token_file(directory.path(), "reader", &[TokenScope::Read]).display().to_string();
     let path = |name: &str| directory.path().join(name).display().to_string();
     let (cluster, certificate, key) = (path("cluster"), path("server.pem"), path("server.key"));
     let policy = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/policies/airflow.toml");
@@ -680,8 +695,8 @@ fn commands_refuse_insecure_listeners_and_connections() {
 fn a_publicly_bound_replica_is_queried_with_tls_and_a_token() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = |name: &str| directory.path().join(name).display().to_string();
-    let TlsFiles { certificate, key } = put_certificate(directory.path(), "local");
-    let reader = put_token(directory.path(), "reader", &[TokenScope::Read]).display().to_string();
+    let TlsFiles { certificate, key } = copy_certificate(directory.path(), "local");
+    let reader = create_token_file(directory.path(), "reader", &[TokenScope::Read]).display().to_string();
     let policy = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/policies/airflow.toml");
     let (code, _, output) =
         run(&["init", "--dir", &path("cluster"), "--policy", &policy.display().to_string()]);

@@ -22,9 +22,9 @@ use quorate_runtime::lifecycle::END_WITH_PARENT;
 #[test]
 fn two_processes_with_one_key_both_stop_signing_and_all_replicas_report_it() {
     let mut cluster = DevTestCluster::start(&Options { no_agents: true, ..Options::default() });
-    let engine = cluster.engine();
+    let engine = cluster.start_engine();
     cluster.wait_for_event("r0", "window_final", |reported| reported["reports"] == REPLICAS);
-    let config = config_of(&cluster.replica_file(3));
+    let config = read_replica_config(&cluster.replica_file(3));
     let key = Membership::read(&config)
         .expect("the replica's configuration is valid")
         .key
@@ -60,10 +60,10 @@ fn two_processes_with_one_key_both_stop_signing_and_all_replicas_report_it() {
         };
         (0..3).all(|index| names(index).is_some()).then_some(())
     });
-    let metrics = http::get(cluster.http(0), "/metrics").expect("the request gets a response");
+    let metrics = http::get(cluster.http_address(0), "/metrics").expect("the request gets a response");
     let metrics = String::from_utf8(metrics).expect("it is text");
     assert!(metrics.contains("quorate_alarms{replica=\"r3\",kind=\"key_in_use\"}"), "{metrics}");
-    let reported = run_status(&format!("http://{}", cluster.http(3)));
+    let reported = run_status(&format!("http://{}", cluster.http_address(3)));
     assert_eq!(reported.status.code(), Some(3), "`quorate status` calls it degraded: {reported:?}");
 
     // Three of four replicas are a quorum, so they continue without the duplicated key's vote.
@@ -75,7 +75,7 @@ fn two_processes_with_one_key_both_stop_signing_and_all_replicas_report_it() {
     drop(engine);
 }
 
-fn config_of(file: &Path) -> ReplicaConfig {
+fn read_replica_config(file: &Path) -> ReplicaConfig {
     let flags = ReplicaFlags { config: Some(file.to_owned()), ..ReplicaFlags::default() };
     ReplicaConfig::resolve(flags).expect("the replica's configuration is valid")
 }

@@ -42,7 +42,7 @@ const KILLS: usize = 20;
 const LISTENER: usize = 3;
 
 /// The indexes of the replicas that are killed.
-const KILLED: [usize; 3] = [0, 1, 2];
+const KILLED_REPLICAS: [usize; 3] = [0, 1, 2];
 
 /// A backlog that breaks the example policy's threshold of 20, so that plans are endorsed.
 const BACKLOG: i64 = 30;
@@ -67,7 +67,7 @@ impl SeededRng {
             1 | 2 => 2,
             _ => 1,
         };
-        (0..count).map(|next| KILLED[(first + next) % KILLED.len()]).collect()
+        (0..count).map(|next| KILLED_REPLICAS[(first + next) % KILLED_REPLICAS.len()]).collect()
     }
 }
 
@@ -111,19 +111,19 @@ fn wait_for_commit_above(cluster: &DevTestCluster, index: usize, above: u64) -> 
 fn assert_no_equivocation(cluster: &mut DevTestCluster, wire: &Path) -> (Statements, Vec<DatabaseContents>) {
     cluster.stop_replicas();
     let committee = journal::member(&cluster.replica_file(0)).root.committee().clone();
-    let statements = statements_of(cluster, wire, committee);
+    let statements = collect_statements(cluster, wire, committee);
     let stored: Vec<DatabaseContents> =
-        KILLED.iter().map(|index| DatabaseContents::read(&cluster.replica_file(*index))).collect();
+        KILLED_REPLICAS.iter().map(|index| DatabaseContents::read(&cluster.replica_file(*index))).collect();
     (statements, stored)
 }
 
-fn statements_of(cluster: &DevTestCluster, wire: &Path, committee: Committee) -> Statements {
+fn collect_statements(cluster: &DevTestCluster, wire: &Path, committee: Committee) -> Statements {
     let mut statements = Statements::new(committee);
-    statements.wire(wire);
+    statements.check_recording(wire);
     for index in 0..REPLICAS {
         let signed = journal::read(&cluster.replica_file(index));
         let replica = ReplicaIndex::new(u16::try_from(index).expect("the value is within the limit"));
-        statements.journal(replica, &signed);
+        statements.check_journal(replica, &signed);
     }
     statements
 }
@@ -148,7 +148,7 @@ fn switch_protocol(cluster: &DevTestCluster, protocol: Protocol) {
     if protocol == Protocol::default() {
         return;
     }
-    let http: Vec<_> = (0..REPLICAS).map(|index| cluster.http(index)).collect();
+    let http: Vec<_> = (0..REPLICAS).map(|index| cluster.http_address(index)).collect();
     let run = |command: &str| run_with_replicas(&http, cluster.directory(), &[], command);
     let output = run(&format!("cluster propose next.toml --protocol {}", protocol.name()));
     let fingerprint =
@@ -172,16 +172,16 @@ fn switch_protocol(cluster: &DevTestCluster, protocol: Protocol) {
 fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
     let kills = std::env::var("QUORATE_KILLS").ok().and_then(|kills| kills.parse().ok()).unwrap_or(KILLS);
     let mut cluster = DevTestCluster::start(&short_cooldowns());
-    let engine = cluster.engine();
+    let engine = cluster.start_engine();
     switch_protocol(&cluster, protocol);
     let wire = start_listener(&mut cluster);
-    let addresses = KILLED.iter().map(|index| cluster.http(*index)).collect();
+    let addresses = KILLED_REPLICAS.iter().map(|index| cluster.http_address(*index)).collect();
     let client = OperatorLoop::start(cluster.directory(), addresses);
     // Keep a leader down until it is replaced. A quick restart would not force a view change.
     let view = cluster.status(0).expect("the process is running").view.number();
-    let leader =
-        (usize::try_from(view).expect("the value is within the limit") % REPLICAS).min(KILLED.len() - 1);
-    let other = (leader + 1) % KILLED.len();
+    let leader = (usize::try_from(view).expect("the value is within the limit") % REPLICAS)
+        .min(KILLED_REPLICAS.len() - 1);
+    let other = (leader + 1) % KILLED_REPLICAS.len();
     cluster.kill(&[leader]);
     wait_for_commit_above(&cluster, other, height(&cluster, other).expect("the process is running") + 8);
     cluster.restart(leader);
@@ -191,7 +191,7 @@ fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
         // This sleep randomizes the moment of the kill.
         std::thread::sleep(Duration::from_millis(choices.pick(300)));
         let victims = choices.victims();
-        let before = KILLED.iter().filter_map(|index| height(&cluster, *index)).max().unwrap_or(0);
+        let before = KILLED_REPLICAS.iter().filter_map(|index| height(&cluster, *index)).max().unwrap_or(0);
         cluster.kill(&victims);
         killed += victims.len();
         rounds += 1;
@@ -208,7 +208,7 @@ fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
         .expect("something was acknowledged");
     cluster.eventually("every database to hold what was acknowledged", || {
         let stored = |index: &usize| Some(cluster.status(*index)?.store.applied_height.number());
-        KILLED.iter().all(|index| stored(index) > Some(newest)).then_some(())
+        KILLED_REPLICAS.iter().all(|index| stored(index) > Some(newest)).then_some(())
     });
     drop(engine);
     let (statements, stored) = assert_no_equivocation(&mut cluster, &wire);
@@ -217,11 +217,11 @@ fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
     for one in &stored {
         for acknowledged in &acknowledged {
             let digest = format!("\\\\x{}", acknowledged.digest);
-            let rows = one.rows("operator_requests", acknowledged.height - 1, acknowledged.height);
+            let rows = one.rows_between("operator_requests", acknowledged.height - 1, acknowledged.height);
             assert!(rows.iter().any(|(_, row)| row.contains(&digest)), "{acknowledged:?} is lost");
         }
     }
-    let evidence = stored[0].rows("evidence", 0, common);
+    let evidence = stored[0].rows_between("evidence", 0, common);
     assert!(evidence.is_empty(), "honest replicas are accused: {evidence:?}");
     let received = &statements.received;
     for kind in ["proposal", "report", "endorsement"].iter().chain(kinds) {
@@ -231,7 +231,7 @@ fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
         "{killed} kills in {rounds} rounds; {} statements of {REPLICAS} replicas, received {received:?}; height {common}, {} seen \
          committed, {} rows equal; {} requests acknowledged, all there; slowest round {slowest}",
         statements.count(),
-        statements.commits(),
+        statements.committed_height_count(),
         rows[0],
         acknowledged.len(),
     );
@@ -249,10 +249,10 @@ struct DiskFault {
 }
 
 const DISK_FAULTS: [DiskFault; 5] = [
-    DiskFault { syscall: "fdatasync", error: "EIO", from: 40, expected_output: &STOPPED },
-    DiskFault { syscall: "write", error: "ENOSPC", from: 60, expected_output: &FULL },
-    DiskFault { syscall: "write", error: "EIO", from: 60, expected_output: &STOPPED },
-    DiskFault { syscall: "fdatasync", error: "ENOSPC", from: 40, expected_output: &FULL },
+    DiskFault { syscall: "fdatasync", error: "EIO", from: 40, expected_output: &IO_ERROR_OUTPUT },
+    DiskFault { syscall: "write", error: "ENOSPC", from: 60, expected_output: &DISK_FULL_OUTPUT },
+    DiskFault { syscall: "write", error: "EIO", from: 60, expected_output: &IO_ERROR_OUTPUT },
+    DiskFault { syscall: "fdatasync", error: "ENOSPC", from: 40, expected_output: &DISK_FULL_OUTPUT },
     // The directory is synced when the journal is opened, so the replica fails before it starts voting.
     DiskFault {
         syscall: "fsync",
@@ -262,9 +262,9 @@ const DISK_FAULTS: [DiskFault; 5] = [
     },
 ];
 
-const STOPPED: [&str; 3] =
+const IO_ERROR_OUTPUT: [&str; 3] =
     ["the journal failed, so this replica stops", "Input/output error", "next: free disk space"];
-const FULL: [&str; 3] =
+const DISK_FULL_OUTPUT: [&str; 3] =
     ["the journal failed, so this replica stops", "no space is left on the disk", "next: free disk space"];
 
 #[test]
@@ -279,16 +279,16 @@ fn a_replica_whose_disk_fails_exits_with_the_cause_and_restarts_without_equivoca
         eprintln!("skipped: {why}");
         return;
     }
-    let victim = KILLED[1];
+    let victim = KILLED_REPLICAS[1];
     let mut cluster = DevTestCluster::start(&short_cooldowns());
-    let engine = cluster.engine();
+    let engine = cluster.start_engine();
     engine.set_backlog(BACKLOG);
     let wire = start_listener(&mut cluster);
     for fault in &DISK_FAULTS {
         cluster.kill(&[victim]);
         let log = cluster.directory().join(format!("successor-r{victim}.log"));
         let reported_before = fs::metadata(&log).map_or(0, |file| file.len());
-        let command = on_failing_disk(&cluster, victim, fault);
+        let command = failing_disk_command(&cluster, victim, fault);
         cluster.replace_replica(victim, command);
         let status = cluster.wait_for_replacement_exit(victim);
         let output = fs::read(&log).expect("the replica wrote its log");
@@ -300,7 +300,7 @@ fn a_replica_whose_disk_fails_exits_with_the_cause_and_restarts_without_equivoca
         for words in fault.expected_output {
             assert!(output.contains(words), "{what}: {words:?} is not in {output}");
         }
-        let before = height(&cluster, KILLED[0]).expect("the other replicas keep running");
+        let before = height(&cluster, KILLED_REPLICAS[0]).expect("the other replicas keep running");
         cluster.restart(victim);
         wait_for_commit_above(&cluster, victim, before);
     }
@@ -314,7 +314,7 @@ fn a_replica_whose_disk_fails_exits_with_the_cause_and_restarts_without_equivoca
 }
 
 /// Returns a command that runs a replica under `strace`, which makes system calls on its journal fail.
-fn on_failing_disk(cluster: &DevTestCluster, index: usize, fault: &DiskFault) -> Command {
+fn failing_disk_command(cluster: &DevTestCluster, index: usize, fault: &DiskFault) -> Command {
     /// The number of journal segments that the replica may create during the run.
     const SEGMENTS: u64 = 64;
     let directory = journal::directory(&cluster.replica_file(index));
@@ -338,19 +338,19 @@ fn on_failing_disk(cluster: &DevTestCluster, index: usize, fault: &DiskFault) ->
 
 #[test]
 fn a_replica_frozen_for_several_views_does_not_block_the_others_and_catches_up() {
-    let still = KILLED[1];
+    let still = KILLED_REPLICAS[1];
     let mut cluster = DevTestCluster::start(&short_cooldowns());
-    let engine = cluster.engine();
+    let engine = cluster.start_engine();
     engine.set_backlog(BACKLOG);
     let wire = start_listener(&mut cluster);
-    let client = OperatorLoop::start(cluster.directory(), vec![cluster.http(KILLED[0])]);
-    let before = cluster.status(KILLED[0]).expect("the process is running");
+    let client = OperatorLoop::start(cluster.directory(), vec![cluster.http_address(KILLED_REPLICAS[0])]);
+    let before = cluster.status(KILLED_REPLICAS[0]).expect("the process is running");
     processes::signal(cluster.replica_process(still), Signal::STOP);
     // Each replica leads once in every `REPLICAS` views, so this waits until views led by the frozen replica
     // have ended without it.
     let (mut newest, mut watch, mut longest) = (before.height.number(), Stopwatch::start(), Millis::ZERO);
     cluster.eventually("new blocks while a replica is frozen", || {
-        let status = cluster.status(KILLED[0])?;
+        let status = cluster.status(KILLED_REPLICAS[0])?;
         if status.height.number() > newest {
             newest = status.height.number();
             longest = longest.max(watch.elapsed());

@@ -39,7 +39,7 @@ fn short_cooldowns() -> Options {
 }
 
 /// Runs an operator's command against all replicas.
-fn operate(cluster: &DevTestCluster, operator: usize, words: &[&str]) -> Output {
+fn run_as_operator(cluster: &DevTestCluster, operator: usize, words: &[&str]) -> Output {
     cluster.command(Some(operator), words).output().expect("the command runs")
 }
 
@@ -91,10 +91,10 @@ impl ManualAgent {
         let mut command = quorate();
         command.args(["-o", "jsonl", "agent", "run", "--target", TARGET]);
         command.args(["--actuator", "worker-pool", "--slots", "3", "--key"]).arg(key);
-        command.arg("--root").arg(Layout::of(cluster.directory().to_owned()).root());
+        command.arg("--root").arg(Layout::new(cluster.directory().to_owned()).root());
         command.arg("--state-dir").arg(cluster.directory().join("own-agent"));
         for index in 0..REPLICAS {
-            command.args(["--replica", &format!("http://{}", cluster.http(index))]);
+            command.args(["--replica", &format!("http://{}", cluster.http_address(index))]);
         }
         command.env(END_WITH_PARENT, "1").stdin(Stdio::piped());
         command.stdout(File::create(&events).expect("the test directory is writable"));
@@ -125,13 +125,13 @@ fn a_stop_reaches_an_agent_that_has_not_yet_applied_and_a_resume_lets_only_the_n
     let mut options = short_cooldowns();
     options.policy[2].1 = agent_line.leak();
     let mut cluster = DevTestCluster::start(&options);
-    let engine = cluster.engine();
+    let engine = cluster.start_engine();
     engine.set_backlog(BACKLOG);
     cluster.wait_for_event("r0", "plan_logged", |_| true);
 
     // An operator of another owner stops the target. The head that records the stop is certified before the
     // command exits.
-    let stopped = success_json(&operate(&cluster, 1, &["stop", "--target", TARGET]));
+    let stopped = success_json(&run_as_operator(&cluster, 1, &["stop", "--target", TARGET]));
     let line = &stopped["targets"][0];
     assert_eq!((&line["target"], &line["mode"]), (&TARGET.into(), &"hold".into()));
     assert!(line["head"].as_u64() > Some(0) && line["signers"].as_u64() >= Some(3), "{line}");
@@ -161,8 +161,8 @@ fn a_stop_reaches_an_agent_that_has_not_yet_applied_and_a_resume_lets_only_the_n
     assert_eq!(target(&cluster, 0).expect("the request gets a response").1, held, "nothing was logged");
 
     // Only an operator of the target's owner may resume it. The earlier plan stays on hold.
-    assert_refused(&operate(&cluster, 2, &["resume", "--target", TARGET]), "belongs to owner-0");
-    let resumed = success_json(&operate(&cluster, 0, &["resume", "--target", TARGET]));
+    assert_refused(&run_as_operator(&cluster, 2, &["resume", "--target", TARGET]), "belongs to owner-0");
+    let resumed = success_json(&run_as_operator(&cluster, 0, &["resume", "--target", TARGET]));
     assert_eq!(resumed["request"]["kind"], "resume");
     cluster.wait_for_event("r0", "plan_logged", |logged| logged["cycle"].as_u64() > Some(held));
     let applied =
@@ -175,7 +175,7 @@ fn a_stop_reaches_an_agent_that_has_not_yet_applied_and_a_resume_lets_only_the_n
 }
 
 /// Returns options under which each plan needs approval from operators of two owners.
-fn approved_by_two() -> Options {
+fn two_approvals_options() -> Options {
     let mut options = short_cooldowns();
     options.policy.push((
         r#"risk = "low""#,
@@ -186,8 +186,8 @@ fn approved_by_two() -> Options {
 
 #[test]
 fn a_plan_reaches_its_agent_only_when_operators_of_two_owners_have_approved_it() {
-    let cluster = DevTestCluster::start(&approved_by_two());
-    let engine = cluster.engine();
+    let cluster = DevTestCluster::start(&two_approvals_options());
+    let engine = cluster.start_engine();
     engine.set_backlog(BACKLOG);
     let logged = cluster.wait_for_event("r0", "plan_logged", |_| true);
     let digest = logged["digest"].as_str().expect("it names the plan").to_owned();
@@ -200,20 +200,26 @@ fn a_plan_reaches_its_agent_only_when_operators_of_two_owners_have_approved_it()
         idle["why"].as_str().is_some_and(|why| why.contains("not approved"))
     });
 
-    assert_refused(&operate(&cluster, 2, &["plan", "approve", "ffffffff"]), "no plan with the digest prefix");
+    assert_refused(
+        &run_as_operator(&cluster, 2, &["plan", "approve", "ffffffff"]),
+        "no plan with the digest prefix",
+    );
     let name = &digest[..12];
-    let first = operate(&cluster, 2, &["plan", "approve", name]);
+    let first = run_as_operator(&cluster, 2, &["plan", "approve", name]);
     let shown: Value =
         serde_json::from_slice(first.stdout.split(|byte| *byte == b'\n').next().unwrap_or_default())
             .expect("it shows the plan first");
     assert_eq!((&shown["event"], &shown["plan"]["target"]), (&"awaiting".into(), &TARGET.into()));
     assert_eq!(success_json(&first)["targets"][0]["mode"], "waiting", "the target's owner is missing");
     assert_refused(
-        &operate(&cluster, 2, &["plan", "approve", name]),
+        &run_as_operator(&cluster, 2, &["plan", "approve", name]),
         "must come from operators of other owners",
     );
     assert!(cluster.events(AGENT, "applied").is_empty(), "one owner's approval is not enough");
-    assert_eq!(success_json(&operate(&cluster, 0, &["plan", "approve", name]))["targets"][0]["mode"], "act");
+    assert_eq!(
+        success_json(&run_as_operator(&cluster, 0, &["plan", "approve", name]))["targets"][0]["mode"],
+        "act"
+    );
     let applied = cluster.wait_for_event(AGENT, "applied", |_| true);
     assert_eq!(applied["seq"], logged["cycle"]);
 
@@ -223,10 +229,13 @@ fn a_plan_reaches_its_agent_only_when_operators_of_two_owners_have_approved_it()
     wait_on_all_replicas(&cluster, "that the next plan waits", |status| awaits(status, &next));
     let name = next["digest"].as_str().expect("it names the plan");
     assert_eq!(
-        success_json(&operate(&cluster, 1, &["plan", "reject", name]))["targets"][0]["mode"],
+        success_json(&run_as_operator(&cluster, 1, &["plan", "reject", name]))["targets"][0]["mode"],
         "waiting"
     );
-    assert_refused(&operate(&cluster, 0, &["plan", "approve", name]), "no plan with the digest prefix");
+    assert_refused(
+        &run_as_operator(&cluster, 0, &["plan", "approve", name]),
+        "no plan with the digest prefix",
+    );
     assert_eq!(cluster.events(AGENT, "applied").len(), 1);
     assert_responses_match_openapi(&cluster);
 }
@@ -240,7 +249,7 @@ fn assert_responses_match_openapi(cluster: &DevTestCluster) {
     let targets = fetched.map(|(path, _)| if path == "/v1/plans" { plans.as_str() } else { path });
     for target in targets.chain(["/v1/roots/1", "/v1/roots/9"]) {
         let (status, body) =
-            http::get_with_status(cluster.http(0), target).expect("the request gets a response");
+            http::get_with_status(cluster.http_address(0), target).expect("the request gets a response");
         assert_eq!(openapi::find_mismatch(&document, ("GET", target), (status, None), &body), None);
     }
 }
@@ -248,15 +257,15 @@ fn assert_responses_match_openapi(cluster: &DevTestCluster) {
 #[test]
 fn a_replayed_resume_lifts_no_later_stop() {
     let cluster = DevTestCluster::start(&Options::default());
-    let _engine = cluster.engine();
+    let _engine = cluster.start_engine();
     cluster.wait_for_event("r0", "window_final", |reported| {
         reported["series"] != 0 && reported["reports"] == REPLICAS
     });
-    success_json(&operate(&cluster, 0, &["stop", "--all", "--revoke"]));
+    success_json(&run_as_operator(&cluster, 0, &["stop", "--all", "--revoke"]));
     // Build the resume request as an eavesdropper would capture it.
-    let layout = Layout::of(cluster.directory().to_owned());
+    let layout = Layout::new(cluster.directory().to_owned());
     let root = fs::read(layout.root()).expect("the cluster was created");
-    let root = VerifiedRoot::first(&root).expect("the root is valid");
+    let root = VerifiedRoot::verify_first(&root).expect("the root is valid");
     let counter = quorate_runtime::clock::wall_clock().as_millis();
     let target_id = TargetId::new(TARGET).expect("a valid name");
     let stop = cluster.eventually("r0 to show who stopped the target", || {
@@ -275,17 +284,17 @@ fn a_replayed_resume_lifts_no_later_stop() {
     };
     let key = read_secret_key(&layout.operator_key(0)).expect("it was written");
     let envelope = resume.sign(&key).to_json();
-    let send = |index| http::post(cluster.http(index), "/v1/operator-requests", &envelope);
+    let send = |index| http::post(cluster.http_address(index), "/v1/operator-requests", &envelope);
     assert_eq!(send(0).map(|(status, _)| status), Some(202));
     let digest = Digest::of(&resume.to_bytes());
     cluster.eventually("the resume to be committed", || {
-        let answer = http::get(cluster.http(2), &format!("/v1/operator-requests/{digest}"))?;
+        let answer = http::get(cluster.http_address(2), &format!("/v1/operator-requests/{digest}"))?;
         let outcome: Value = serde_json::from_slice(&answer).ok()?;
         (outcome["status"] == "committed").then_some(())
     });
     assert_eq!(target(&cluster, 2).expect("the request gets a response").2, [""; 0]);
 
-    success_json(&operate(&cluster, 0, &["stop", "--target", TARGET]));
+    success_json(&run_as_operator(&cluster, 0, &["stop", "--target", TARGET]));
     wait_on_all_replicas(&cluster, "the later stop", |status| target_status(status).mode == Mode::Hold);
     for index in 0..REPLICAS {
         // The replay gets the outcome of the first submission, and is not ordered again.
@@ -295,37 +304,37 @@ fn a_replayed_resume_lifts_no_later_stop() {
     // expired.
     let counter_now = quorate_runtime::clock::wall_clock().as_millis();
     let withheld = OperatorRequest { counter: counter_now, ..resume.clone() };
-    let late = http::post(cluster.http(0), "/v1/operator-requests", &withheld.sign(&key).to_json());
+    let late = http::post(cluster.http_address(0), "/v1/operator-requests", &withheld.sign(&key).to_json());
     let (status, answer) = late.expect("the request gets a response");
     assert_eq!(status, 409);
     assert!(String::from_utf8_lossy(&answer).contains("after the stops that this resume request lists"));
     let older = OperatorRequest { counter: counter - 1, ..resume };
-    let replayed = http::post(cluster.http(1), "/v1/operator-requests", &older.sign(&key).to_json());
+    let replayed = http::post(cluster.http_address(1), "/v1/operator-requests", &older.sign(&key).to_json());
     let (status, answer) = replayed.expect("the request gets a response");
     assert_eq!(status, 409);
     assert!(String::from_utf8_lossy(&answer).contains("is not above"), "the error explains what to do");
     assert_eq!(target(&cluster, 1).expect("the request gets a response").2, ["operator-0"]);
-    assert_refused(&operate(&cluster, 0, &["stop", "--all", "--counter", "5"]), "--counter");
+    assert_refused(&run_as_operator(&cluster, 0, &["stop", "--all", "--counter", "5"]), "--counter");
     // A request signed on a machine whose clock is a year ahead does not lock the operator out.
     let ahead = (quorate_runtime::clock::wall_clock().as_millis() + 31_536_000_000).to_string();
-    success_json(&operate(&cluster, 1, &["stop", "--all", "--counter", &ahead]));
-    success_json(&operate(&cluster, 1, &["stop", "--all"]));
+    success_json(&run_as_operator(&cluster, 1, &["stop", "--all", "--counter", &ahead]));
+    success_json(&run_as_operator(&cluster, 1, &["stop", "--all"]));
 }
 
 #[test]
-fn receipts_count_from_an_enrolled_key_and_from_no_other() {
+fn receipts_are_accepted_only_from_enrolled_agent_keys() {
     let cluster = DevTestCluster::start(&Options::default());
-    let engine = cluster.engine();
+    let engine = cluster.start_engine();
     let key_file = cluster.directory().join("spare.key");
     let key_name = key_file.display().to_string();
     let made = quorate().args(["-o", "jsonl", "agent", "keygen", "--out", &key_name]).output();
     let made = success_json(&made.expect("the command runs"));
     let public_key = format!("{key_name}.pub");
     let enroll = ["agent", "enroll", "--target", TARGET, "--agent-key", &public_key];
-    assert_refused(&operate(&cluster, 1, &enroll), "belongs to owner-0");
+    assert_refused(&run_as_operator(&cluster, 1, &enroll), "belongs to owner-0");
     let secret_given = ["agent", "enroll", "--target", TARGET, "--agent-key", &key_name];
-    assert_refused(&operate(&cluster, 0, &secret_given), "secret");
-    success_json(&operate(&cluster, 0, &enroll));
+    assert_refused(&run_as_operator(&cluster, 0, &secret_given), "secret");
+    success_json(&run_as_operator(&cluster, 0, &enroll));
     let bound = |index: usize| {
         let line = cluster.status(index)?.targets.into_iter().find(|line| line.target.as_str() == TARGET)?;
         Some(line.agents.iter().map(Digest::to_string).collect::<Vec<_>>())
@@ -337,9 +346,13 @@ fn receipts_count_from_an_enrolled_key_and_from_no_other() {
     let genesis_key = both.into_iter().flatten().find(|keyid| *keyid != spare).expect("the first is bound");
 
     // Unbind the running agent's key. The agent still acts, but its receipts are refused.
-    success_json(&operate(&cluster, 0, &["agent", "enroll", "--target", TARGET, "--unbind", &genesis_key]));
+    success_json(&run_as_operator(
+        &cluster,
+        0,
+        &["agent", "enroll", "--target", TARGET, "--unbind", &genesis_key],
+    ));
     assert_refused(
-        &operate(&cluster, 0, &["agent", "enroll", "--target", TARGET, "--unbind", &spare]),
+        &run_as_operator(&cluster, 0, &["agent", "enroll", "--target", TARGET, "--unbind", &spare]),
         "only agent key",
     );
     engine.set_backlog(BACKLOG);
@@ -358,7 +371,7 @@ const LOWER_THRESHOLD: (&str, &str) = ("above = \"20\"", "above = \"8\"");
 #[test]
 fn policies_change_when_operators_of_enough_owners_have_signed_and_plans_follow_from_them() {
     let mut cluster = DevTestCluster::start(&short_cooldowns());
-    let engine = cluster.engine();
+    let engine = cluster.start_engine();
     engine.set_backlog(10);
     cluster.wait_for_event("r0", "window_final", |reported| {
         reported["series"] != 0 && reported["reports"] == REPLICAS
@@ -367,7 +380,7 @@ fn policies_change_when_operators_of_enough_owners_have_signed_and_plans_follow_
         let mut command = quorate();
         command.args(["-o", "jsonl", "policy"]).args(words);
         for index in 0..REPLICAS {
-            command.args(["--replica", &format!("http://{}", cluster.http(index))]);
+            command.args(["--replica", &format!("http://{}", cluster.http_address(index))]);
         }
         command.output().expect("the command runs")
     };
@@ -381,9 +394,9 @@ fn policies_change_when_operators_of_enough_owners_have_signed_and_plans_follow_
     let file = file.display().to_string();
 
     // One owner's signature changes nothing yet, but it is stored on every replica.
-    let first = success_json(&operate(&cluster, 0, &["policy", "apply", &file]));
+    let first = success_json(&run_as_operator(&cluster, 0, &["policy", "apply", &file]));
     assert_eq!((&first["in_force"], &first["owners_missing"]), (&false.into(), &2.into()), "{first}");
-    let again = success_json(&operate(&cluster, 0, &["policy", "apply", &file]));
+    let again = success_json(&run_as_operator(&cluster, 0, &["policy", "apply", &file]));
     assert_eq!(again["owners_missing"], 2, "a repeated signature counts once: {again}");
     wait_on_all_replicas(&cluster, "the signature", |status| status.policies.waiting.len() == 1);
     let diff = success_json(&ask(&["diff", &file]));
@@ -397,7 +410,10 @@ fn policies_change_when_operators_of_enough_owners_have_signed_and_plans_follow_
     fs::write(&moved, in_force.replace("series_limit = 10000", "series_limit = 9999"))
         .expect("the test owns this file or process");
     let moved = moved.display().to_string();
-    assert_refused(&operate(&cluster, 1, &["policy", "apply", &moved]), "series_limit: 10000 -> 9999");
+    assert_refused(
+        &run_as_operator(&cluster, 1, &["policy", "apply", &moved]),
+        "series_limit: 10000 -> 9999",
+    );
     // Some fields of a target cannot change while the target exists.
     let agent = in_force.lines().find(|line| line.starts_with("agent = ")).expect("a target has an agent");
     let other = Digest::from_bytes(SecretKey::from_seed(&[9; 32]).public().to_bytes());
@@ -405,9 +421,9 @@ fn policies_change_when_operators_of_enough_owners_have_signed_and_plans_follow_
         .expect("the test owns this file or process");
     assert_refused(&ask(&["diff", &moved]), "not the kind, unit, owner or initial agent");
 
-    success_json(&operate(&cluster, 1, &["policy", "apply", &file]));
+    success_json(&run_as_operator(&cluster, 1, &["policy", "apply", &file]));
     assert!(cluster.events("r0", "policies_changed").is_empty());
-    let last = success_json(&operate(&cluster, 3, &["policy", "apply", &file]));
+    let last = success_json(&run_as_operator(&cluster, 3, &["policy", "apply", &file]));
     assert_eq!((&last["in_force"], &last["policies"]), (&true.into(), &wanted), "{last}");
     assert_eq!(last["signed_by"].as_array().map(Vec::len), Some(3), "{last}");
     let logged = cluster.wait_for_event("r0", "plan_logged", |_| true);
@@ -424,7 +440,7 @@ fn policies_change_when_operators_of_enough_owners_have_signed_and_plans_follow_
     // The plan can be replayed from the bundle alone, because the bundle contains the policies that were in
     // force.
     let cycle = logged["cycle"].to_string();
-    let replica = format!("http://{}", cluster.http(1));
+    let replica = format!("http://{}", cluster.http_address(1));
     let replayed = quorate().args(["plan", "replay", &cycle, "--replica", &replica]).output();
     let replayed = replayed.expect("the command runs");
     assert_eq!(replayed.status.code(), Some(0), "{}", String::from_utf8_lossy(&replayed.stderr));
@@ -435,7 +451,14 @@ fn an_owner_can_narrow_its_target_alone_but_a_new_target_needs_its_owner_and_eno
     let mut cluster = DevTestCluster::start(&short_cooldowns());
     let in_force = || {
         let mut command = quorate();
-        command.args(["-o", "jsonl", "policy", "show", "--replica", &format!("http://{}", cluster.http(0))]);
+        command.args([
+            "-o",
+            "jsonl",
+            "policy",
+            "show",
+            "--replica",
+            &format!("http://{}", cluster.http_address(0)),
+        ]);
         let shown = command.output().expect("the command runs");
         assert_eq!(shown.status.code(), Some(0), "{}", String::from_utf8_lossy(&shown.stderr));
         String::from_utf8(shown.stdout).expect("it is a text")
@@ -443,7 +466,7 @@ fn an_owner_can_narrow_its_target_alone_but_a_new_target_needs_its_owner_and_eno
     let file = cluster.directory().join("wanted.toml");
     let apply = |operator, text: &str| {
         fs::write(&file, text).expect("the test directory is writable");
-        operate(&cluster, operator, &["policy", "apply", &file.display().to_string()])
+        run_as_operator(&cluster, operator, &["policy", "apply", &file.display().to_string()])
     };
     let first = in_force();
     let less = success_json(&apply(0, &first.replace("max = 12", "max = 11")));
@@ -473,8 +496,11 @@ fn an_owner_can_narrow_its_target_alone_but_a_new_target_needs_its_owner_and_eno
     for (text, is_there) in [(&narrowed, false), (&wanted, true)] {
         fs::write(&file, text).expect("the test directory is writable");
         for (operator, missing) in [(1, 2), (3, 1), (0, 0)] {
-            let progress =
-                success_json(&operate(&cluster, operator, &["policy", "apply", &file.display().to_string()]));
+            let progress = success_json(&run_as_operator(
+                &cluster,
+                operator,
+                &["policy", "apply", &file.display().to_string()],
+            ));
             assert_eq!(progress["owners_missing"], missing, "{progress}");
         }
         wait_on_all_replicas(&cluster, "the change", |status| {

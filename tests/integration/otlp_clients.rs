@@ -62,16 +62,16 @@ const DEVIATIONS: &[(&str, u16, RefusedPoints)] = &[
     ("handmade-base-path-post", 200, &[]),
 ];
 
-fn recorded(file: &str) -> Vec<RecordedRequest> {
+fn read_recording(file: &str) -> Vec<RecordedRequest> {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data").join(file);
     recording::read(&file).expect("the recording is there")
 }
 
 fn sdk_requests() -> Vec<RecordedRequest> {
-    recorded("otlp-sdk.otlp.gz")
+    read_recording("otlp-sdk.otlp.gz")
 }
 
-fn note<'a>(request: &'a RecordedRequest, name: &str) -> &'a str {
+fn request_note<'a>(request: &'a RecordedRequest, name: &str) -> &'a str {
     request.notes.get(name).and_then(serde_json::Value::as_str).unwrap_or_default()
 }
 
@@ -105,13 +105,13 @@ impl MonitoredEndpoint {
 
     async fn post(&self, request: &RecordedRequest) -> EndpointResponse {
         let mut stream = TcpStream::connect(self.address).await.expect("the endpoint accepts connections");
-        stream.write_all(&as_sent(request)).await.expect("the endpoint reads the request");
+        stream.write_all(&wire_bytes(request)).await.expect("the endpoint reads the request");
         let mut bytes = Vec::new();
         stream.read_to_end(&mut bytes).await.expect("the endpoint responds");
         EndpointResponse::parse(&bytes)
     }
 
-    fn counted(&self) -> (u64, BTreeMap<RefusalReason, u64>) {
+    fn point_counts(&self) -> (u64, BTreeMap<RefusalReason, u64>) {
         let rejected = self.monitor.counters().rejected_points().filter(|(_, points)| *points > 0).collect();
         (self.monitor.counters().accepted_points(), rejected)
     }
@@ -122,7 +122,7 @@ impl MonitoredEndpoint {
 }
 
 /// Returns the request's bytes as they are sent on the wire.
-fn as_sent(request: &RecordedRequest) -> Vec<u8> {
+fn wire_bytes(request: &RecordedRequest) -> Vec<u8> {
     let mut bytes = format!("POST {} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n", request.path);
     for (name, value) in
         [("Content-Type", &request.content_type), ("Content-Encoding", &request.content_encoding)]
@@ -183,12 +183,12 @@ impl EndpointResponse {
 }
 
 #[tokio::test]
-async fn every_recorded_request_is_answered_as_it_should_be_and_all_its_points_are_accounted_for() {
+async fn every_recorded_request_gets_the_expected_response_and_all_its_points_are_counted() {
     let mut different: BTreeMap<&str, _> =
         DEVIATIONS.iter().map(|(case, status, rejected)| (*case, (*status, *rejected))).collect();
     let (mut requests, mut cases) = (0, std::collections::BTreeSet::new());
     for request in &sdk_requests() {
-        let case = note(request, "case");
+        let case = request_note(request, "case");
         let what = format!("request {} of {case}", request.n);
         let suggested =
             request.notes.get("suggested_status").and_then(serde_json::Value::as_u64).unwrap_or(200);
@@ -209,10 +209,10 @@ async fn every_recorded_request_is_answered_as_it_should_be_and_all_its_points_a
         if status == 200 {
             assert_eq!(answer.rejected_points(form == Some("application/json")), refused, "{what}");
             let expected = (points - refused, rejected.iter().copied().collect());
-            assert_eq!(endpoint.counted(), expected, "{what}: {}", note(request, "why"));
+            assert_eq!(endpoint.point_counts(), expected, "{what}: {}", request_note(request, "why"));
         } else {
             assert!(!answer.body.is_empty(), "{what} has an empty response body");
-            assert_eq!(endpoint.counted(), (0, BTreeMap::new()), "{what}");
+            assert_eq!(endpoint.point_counts(), (0, BTreeMap::new()), "{what}");
         }
         requests += 1;
         cases.insert(case.to_owned());
@@ -298,11 +298,11 @@ const EXPECTED_TOTALS: &[(&str, &[ExpectedSeries])] = &[
 ];
 
 #[tokio::test]
-async fn a_cases_requests_add_up_to_what_its_client_counted_also_when_each_is_sent_again() {
+async fn series_totals_match_the_client_counts_even_if_every_request_is_resent() {
     let requests = sdk_requests();
     let mut cases: BTreeMap<&str, Vec<&RecordedRequest>> = BTreeMap::new();
     for request in &requests {
-        cases.entry(note(request, "case")).or_default().push(request);
+        cases.entry(request_note(request, "case")).or_default().push(request);
     }
     let mut looked_at = 0;
     for (case, requests) in cases {
@@ -317,7 +317,7 @@ async fn a_cases_requests_add_up_to_what_its_client_counted_also_when_each_is_se
             let series = once.series().await;
             assert_eq!(series, twice.series().await, "{case}: a resend counts once");
             for (name, attribute, adds) in *expected {
-                let found = find(&series, name, *attribute);
+                let found = find_series(&series, name, *attribute);
                 assert!(adds.is_met_by(found), "{case}: {name} {attribute:?} is {found:?}, not {adds:?}");
             }
             looked_at += 1;
@@ -326,7 +326,7 @@ async fn a_cases_requests_add_up_to_what_its_client_counted_also_when_each_is_se
     assert_eq!(looked_at, 22);
 }
 
-fn find<'a>(
+fn find_series<'a>(
     series: &'a BTreeMap<SeriesKey, SeriesSummary>,
     name: &str,
     attribute: Option<(&str, &str)>,
@@ -344,10 +344,10 @@ fn find<'a>(
 /// three exports.
 #[tokio::test]
 async fn exporters_of_any_version_lose_nothing_with_their_own_defaults() {
-    let requests = recorded("exporters.otlp.gz");
+    let requests = read_recording("exporters.otlp.gz");
     let mut clients: BTreeMap<&str, Vec<&RecordedRequest>> = BTreeMap::new();
     for request in &requests {
-        clients.entry(note(request, "client")).or_default().push(request);
+        clients.entry(request_note(request, "client")).or_default().push(request);
     }
     for (client, requests) in &clients {
         let endpoint = MonitoredEndpoint::open().await;
@@ -356,7 +356,7 @@ async fn exporters_of_any_version_lose_nothing_with_their_own_defaults() {
             let expected = if request.path == "/api/v1/write" { 204 } else { 200 };
             assert_eq!(answer.status, expected, "{client}: {}", String::from_utf8_lossy(&answer.body));
         }
-        let (accepted, refused) = endpoint.counted();
+        let (accepted, refused) = endpoint.point_counts();
         assert!(accepted > 0 && refused.is_empty(), "{client}: {refused:?}");
         let series = endpoint.series().await;
         let expected: &[ExpectedSeries] = if client.starts_with("prometheus") {
@@ -370,7 +370,7 @@ async fn exporters_of_any_version_lose_nothing_with_their_own_defaults() {
             ]
         };
         for (name, attribute, adds) in expected {
-            let found = find(&series, name, *attribute);
+            let found = find_series(&series, name, *attribute);
             assert!(adds.is_met_by(found), "{client}: {name} is {found:?}, not {adds:?}");
         }
     }

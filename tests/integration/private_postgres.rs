@@ -31,7 +31,7 @@ async fn execute(server: &PrivatePostgres, statement: &'static str) {
     sqlx::raw_sql(statement).execute(&mut connection).await.expect("the statement is right");
 }
 
-async fn numbers(server: &PrivatePostgres) -> Vec<i32> {
+async fn read_numbers_table(server: &PrivatePostgres) -> Vec<i32> {
     let mut connection = PgConnection::connect(&server.url("knowledge")).await.expect("the server answers");
     sqlx::query_scalar("SELECT n FROM numbers ORDER BY n")
         .fetch_all(&mut connection)
@@ -87,7 +87,7 @@ async fn data_survives_a_restart_and_no_process_is_left_after_a_stop() {
     server.stop().await.expect("it stops");
     assert_eq!(processes_of(directory.path()), []);
     let server = PrivatePostgres::start(&data_dir).await.expect("it starts again");
-    assert_eq!(numbers(&server).await, [7]);
+    assert_eq!(read_numbers_table(&server).await, [7]);
     server.stop().await.expect("it stops");
     assert_eq!(processes_of(directory.path()), []);
 }
@@ -174,7 +174,7 @@ async fn the_server_exits_when_its_parent_is_killed() {
     holder.wait().expect("the test owns this file or process");
     assert_all_exit(directory.path());
     let server = PrivatePostgres::start(directory.path()).await.expect("it starts again");
-    assert_eq!(numbers(&server).await, [7]);
+    assert_eq!(read_numbers_table(&server).await, [7]);
     server.stop().await.expect("it stops");
 }
 
@@ -190,7 +190,7 @@ async fn an_orphaned_server_is_stopped_by_the_next_start() {
     let orphans = processes_of(directory.path());
     assert!(!orphans.is_empty(), "nothing outlived it");
     let server = PrivatePostgres::start(directory.path()).await.expect("it starts again");
-    assert_eq!(numbers(&server).await, [7]);
+    assert_eq!(read_numbers_table(&server).await, [7]);
     let still: Vec<_> =
         processes_of(directory.path()).into_iter().filter(|now| orphans.contains(now)).collect();
     assert_eq!(still, []);

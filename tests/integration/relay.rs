@@ -26,7 +26,7 @@ use axum::{Router, body::Bytes, extract::State, routing::post};
 use quorate_runtime::{clock::wall_clock, lifecycle::END_WITH_PARENT};
 use serde_json::{Value, json};
 
-fn local(port: u16) -> SocketAddr {
+fn localhost_address(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
 }
 
@@ -51,7 +51,7 @@ impl RecordingEndpoint {
         Self { seen, _runtime: runtime }
     }
 
-    fn seen(&self) -> MutexGuard<'_, BTreeSet<Bytes>> {
+    fn received_bodies(&self) -> MutexGuard<'_, BTreeSet<Bytes>> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -144,7 +144,8 @@ fn a_relay_that_is_killed_while_bodies_arrive_gives_every_replica_all_that_it_ac
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let queue = directory.path().join("queue");
     let port = free_ports(3);
-    let (address, up, away) = (local(port), local(port + 1), local(port + 2));
+    let (address, up, away) =
+        (localhost_address(port), localhost_address(port + 1), localhost_address(port + 2));
     let replicas = [("up", up), ("away", away)];
     let endpoint = RecordingEndpoint::open(up);
     let acknowledged = Mutex::new(BTreeSet::new());
@@ -159,7 +160,7 @@ fn a_relay_that_is_killed_while_bodies_arrive_gives_every_replica_all_that_it_ac
     let late = RecordingEndpoint::open(away);
     let relay = RelayUnderTest::start(&queue, address, &replicas);
     for (name, endpoint) in [("up", &endpoint), ("away", &late)] {
-        let missing = || acknowledged.difference(&endpoint.seen()).count();
+        let missing = || acknowledged.difference(&endpoint.received_bodies()).count();
         let all = poll(|| (missing() == 0).then_some(()));
         assert!(all.is_some(), "{name} lacks {} of {} bodies", missing(), acknowledged.len());
     }
@@ -177,13 +178,14 @@ fn a_relay_locks_its_queue_directory_and_reports_queued_bodies_on_shutdown() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let queue = directory.path().join("queue");
     let port = free_ports(3);
-    let replicas = [("r0", local(port + 2))];
-    let mut relay = RelayUnderTest::start(&queue, local(port), &replicas);
+    let replicas = [("r0", localhost_address(port + 2))];
+    let mut relay = RelayUnderTest::start(&queue, localhost_address(port), &replicas);
     for body in [br#"{"resourceMetrics": []}"#.as_slice(), b"{}"] {
         http::post_json(relay.address, "/v1/metrics", body).expect("the input is accepted");
     }
 
-    let second = command(&queue, local(port + 1), &replicas).output().expect("the program starts");
+    let second =
+        command(&queue, localhost_address(port + 1), &replicas).output().expect("the program starts");
     assert_eq!(second.status.code(), Some(1));
     let reported = String::from_utf8_lossy(&second.stderr);
     assert!(reported.contains("is in use by another running relay: stop that relay"), "{reported}");
@@ -195,9 +197,9 @@ fn a_relay_locks_its_queue_directory_and_reports_queued_bodies_on_shutdown() {
         "{reported}"
     );
 
-    let endpoint = RecordingEndpoint::open(local(port + 2));
-    let _relay = RelayUnderTest::start(&queue, local(port), &replicas);
-    poll(|| (endpoint.seen().len() == 2).then_some(())).expect("both bodies arrive");
+    let endpoint = RecordingEndpoint::open(localhost_address(port + 2));
+    let _relay = RelayUnderTest::start(&queue, localhost_address(port), &replicas);
+    poll(|| (endpoint.received_bodies().len() == 2).then_some(())).expect("both bodies arrive");
     let reported = fs::read_to_string(queue.with_extension("out")).expect("it was written");
     assert!(reported.contains("sending 2 requests queued by the previous run"), "{reported}");
 }
@@ -214,8 +216,9 @@ fn the_relay_notifies_its_supervisor_when_ready_and_when_stopping() {
         String::from_utf8_lossy(&bytes[..length]).trim_end().to_owned()
     };
     let port = free_ports(2);
-    let address = local(port);
-    let mut command = command(&directory.path().join("queue"), address, &[("r0", local(port + 1))]);
+    let address = localhost_address(port);
+    let mut command =
+        command(&directory.path().join("queue"), address, &[("r0", localhost_address(port + 1))]);
     let child = command.env("NOTIFY_SOCKET", &path).spawn().expect("the program starts");
     let mut relay = RelayUnderTest { child, address };
     assert_eq!(received(), "READY=1");
@@ -225,7 +228,7 @@ fn the_relay_notifies_its_supervisor_when_ready_and_when_stopping() {
 }
 
 /// Returns the number of points that a replica's ingest endpoint has decoded, whether accepted or rejected.
-fn points(replica: SocketAddr) -> Option<u64> {
+fn decoded_point_count(replica: SocketAddr) -> Option<u64> {
     let text = String::from_utf8(http::get(replica, "/metrics")?).ok()?;
     let of = |line: &str| -> Option<u64> {
         let is_points = line.starts_with("quorate_points_accepted_total")
@@ -261,7 +264,7 @@ fn real_replicas_get_what_a_killed_relay_acknowledged_while_one_of_them_was_down
 
     let names: Vec<String> = (0..REPLICAS).map(|index| format!("r{index}")).collect();
     let replicas: Vec<(&str, SocketAddr)> =
-        names.iter().enumerate().map(|(index, name)| (name.as_str(), cluster.http(index))).collect();
+        names.iter().enumerate().map(|(index, name)| (name.as_str(), cluster.http_address(index))).collect();
     let relay = RelayUnderTest::start(&cluster.directory().join("relay"), address, &replicas);
     post(5);
     let waits = poll(|| (relay.replicas()?[3]["lag"]["bodies"].as_u64()? >= 25).then_some(()));
@@ -273,20 +276,20 @@ fn real_replicas_get_what_a_killed_relay_acknowledged_while_one_of_them_was_down
     assert!(taken[3]["sent"].as_u64() >= Some(25), "{taken:?}");
     for index in 0..REPLICAS {
         assert!(
-            points(cluster.http(index)) >= Some(25),
+            decoded_point_count(cluster.http_address(index)) >= Some(25),
             "replica {index}: {:?}",
-            points(cluster.http(index))
+            decoded_point_count(cluster.http_address(index))
         );
     }
 }
 
 #[test]
-fn a_race_with_a_run_from_before_all_replicas_restarted_leads_to_a_plan() {
+fn a_race_hazard_leads_to_a_plan_even_if_all_replicas_restart_between_its_runs() {
     let policy = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/policies/races.toml");
     let more = vec!["--policy".to_owned(), policy.display().to_string()];
     let mut cluster =
         DevTestCluster::start(&Options { more, no_agents: true, speed: Some("5"), ..Options::default() });
-    let ready: Value = serde_json::from_str(&cluster.text("ready.json")).expect("it is JSON");
+    let ready: Value = serde_json::from_str(&cluster.read_text("ready.json")).expect("it is JSON");
     let relay = ready["otlp"].as_str().and_then(|url| url.strip_prefix("http://")?.parse().ok());
     let relay: SocketAddr = relay.expect("it has an address");
     let post = |kind: &str, run: &str| {
@@ -304,7 +307,7 @@ fn a_race_with_a_run_from_before_all_replicas_restarted_leads_to_a_plan() {
     };
     post("START", "a");
     cluster.eventually("the table has series", || {
-        String::from_utf8(http::get(cluster.http(0), "/v1/series")?)
+        String::from_utf8(http::get(cluster.http_address(0), "/v1/series")?)
             .ok()?
             .contains("writers_at_once")
             .then_some(())
@@ -317,7 +320,7 @@ fn a_race_with_a_run_from_before_all_replicas_restarted_leads_to_a_plan() {
         // event.
         ["a", "b"].into_iter().for_each(|run| post("RUNNING", run));
         let logged = |line: &str| line.contains("plan_logged") && line.contains("airflow/stock_writers");
-        cluster.text("successor-r0.jsonl").lines().any(logged).then_some(())
+        cluster.read_text("successor-r0.jsonl").lines().any(logged).then_some(())
     });
     let holders = Command::new("grep").args(["-rlsF", "Ada Private"]).arg(cluster.directory()).output();
     let holders = String::from_utf8(holders.expect("grep starts").stdout).expect("paths are text");

@@ -22,7 +22,7 @@ fn read(name: &str) -> Vec<u8> {
     std::fs::read(Path::new(RELEASE_DIR).join(name)).expect("the fixture exists")
 }
 
-fn unpacked(name: &str) -> Vec<u8> {
+fn read_gzip(name: &str) -> Vec<u8> {
     let (packed, mut bytes) =
         (File::open(Path::new(RELEASE_DIR).join(name)).expect("it is there"), Vec::new());
     GzDecoder::new(packed).read_to_end(&mut bytes).expect("it is gzip");
@@ -30,7 +30,7 @@ fn unpacked(name: &str) -> Vec<u8> {
 }
 
 fn root() -> VerifiedRoot {
-    VerifiedRoot::first(&read("root.json")).expect("its owners signed it")
+    VerifiedRoot::verify_first(&read("root.json")).expect("its owners signed it")
 }
 
 fn genesis() -> Genesis {
@@ -63,7 +63,7 @@ fn a_released_plan_verifies_and_is_computed_again_from_its_evidence() {
 }
 
 /// The state roots that the cluster's quorum certified at its checkpoints, by height.
-const CERTIFIED: [(u64, &str); 2] = [
+const CERTIFIED_STATE_ROOTS: [(u64, &str); 2] = [
     (256, "2019914f66dbf1ff737b407d067b942479366c168582e3923bcccfe73db5e11a"),
     (512, "be5399de65f07cc748c05be3cacb1f15ab04057e2d300597a80a09a7bb50fcd8"),
 ];
@@ -76,7 +76,7 @@ fn a_released_journal_opens_and_folds_to_the_states_that_its_quorum_certified() 
     let committee = Arc::new(root.committee().clone());
     let me = committee.index_of(&key.public()).expect("it is a member's key");
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
-    let segment = unpacked("0000000000000002.journal.gz");
+    let segment = read_gzip("0000000000000002.journal.gz");
     std::fs::write(directory.path().join("0000000000000002.journal"), segment).expect("it can be written");
     std::fs::write(directory.path().join("begun"), []).expect("it can be written");
 
@@ -94,16 +94,16 @@ fn a_released_journal_opens_and_folds_to_the_states_that_its_quorum_certified() 
         .expect("the genesis is valid");
     let base = recovered.base.expect("older blocks have left the journal");
     cycle.install(&base.snapshot.to_bytes()).expect("the snapshot's format is supported");
-    let mut certified = vec![(base.checkpoint.height().number(), cycle.root().to_string())];
+    let mut certified = vec![(base.checkpoint.height().number(), cycle.snapshot_root_digest().to_string())];
     for committed in recovered.blocks {
         cycle.commit(&committed.block);
         while cycle.poll_output().is_some() {}
         let height = committed.block.height().number();
         if height.is_multiple_of(256) {
-            certified.push((height, cycle.root().to_string()));
+            certified.push((height, cycle.snapshot_root_digest().to_string()));
         }
     }
-    assert_eq!(certified, CERTIFIED.map(|(height, root)| (height, root.to_owned())));
+    assert_eq!(certified, CERTIFIED_STATE_ROOTS.map(|(height, root)| (height, root.to_owned())));
 }
 
 /// The frames that one of four replicas received while the other three ran without it. Each entry has the
@@ -113,7 +113,7 @@ type ReceivedFrames = Vec<(u64, u16, Vec<u8>)>;
 #[test]
 fn a_replica_reads_the_frames_of_released_ones_and_follows_them() {
     let (received, committed): (ReceivedFrames, Vec<Digest>) =
-        borsh::from_slice(&unpacked("frames.borsh.gz")).expect("it was recorded");
+        borsh::from_slice(&read_gzip("frames.borsh.gz")).expect("it was recorded");
     let key = |index: u8| SecretKey::from_seed(&[index + 1; 32]);
     let members = (0..4).map(|index| key(index).public()).collect();
     let committee = Committee::new(Digest::of(b"released"), Epoch::new(1), members).expect("distinct keys");
@@ -131,7 +131,7 @@ fn a_replica_reads_the_frames_of_released_ones_and_follows_them() {
         if core.next_timeout().is_some_and(|due| due <= now) {
             core.handle(now, Input::Timer).expect("a timer input cannot be rejected");
         }
-        let frame = LinkFrame::take(&mut BytesMut::from(&bytes[..]))
+        let frame = LinkFrame::decode_from_buffer(&mut BytesMut::from(&bytes[..]))
             .expect("the frame is valid")
             .expect("the frame is complete");
         assert_eq!(frame.to_bytes(), bytes, "released replicas would read the same");

@@ -21,8 +21,8 @@ const SHORT_MS: u64 = 5 * 60 * 1000;
 const BURSTS: &[u8] = include_bytes!("../../examples/traces/bursts.csv");
 const STEADY: &[u8] = include_bytes!("../../examples/traces/steady.csv");
 
-const INITIAL: u32 = 5;
-const BOUNDS: (u32, u32) = (1, 200);
+const INITIAL_SLOTS: u32 = 5;
+const SLOT_BOUNDS: (u32, u32) = (1, 200);
 
 fn genesis() -> Genesis {
     let text = include_str!("../../examples/policies/scaling.toml");
@@ -35,7 +35,7 @@ fn genesis() -> Genesis {
     file.genesis(&completion).expect("every target is complete")
 }
 
-fn arrivals(table: &[u8]) -> Arc<[WorkloadJob]> {
+fn parse_arrivals(table: &[u8]) -> Arc<[WorkloadJob]> {
     let work = JobDurationModel {
         base_us: 0,
         per: vec![("ContextTokens".to_owned(), 500), ("GeneratedTokens".to_owned(), 30_000)],
@@ -43,7 +43,7 @@ fn arrivals(table: &[u8]) -> Arc<[WorkloadJob]> {
     parse(table, &work).expect("the trace is sound").into()
 }
 
-fn world(jobs: Arc<[WorkloadJob]>) -> BaselineScenario {
+fn scenario_with_jobs(jobs: Arc<[WorkloadJob]>) -> BaselineScenario {
     BaselineScenario {
         settings: QueueSettings { start_up: Millis::from_secs(60), wait_bound: Millis::from_secs(120) },
         target: TargetId::new("workers").expect("a valid name"),
@@ -55,12 +55,13 @@ fn world(jobs: Arc<[WorkloadJob]>) -> BaselineScenario {
 
 /// Runs the shipped policy through the whole control loop and returns its results.
 fn measure_shipped_policy(world: &BaselineScenario, replicas: usize) -> BaselineResult {
-    let mut queue = QueuePlant::new(world.settings, world.target.clone(), Arc::clone(&world.jobs), INITIAL);
+    let mut queue =
+        QueuePlant::new(world.settings, world.target.clone(), Arc::clone(&world.jobs), INITIAL_SLOTS);
     let settings = BacktestSettings { replicas, step: world.step, at_most: world.at_most };
     let finished = run(&genesis(), settings, &mut queue, &mut |_| {}).expect("the settings are sound");
     assert_eq!(finished.ended, BacktestEndReason::Done);
     BaselineResult {
-        account: queue.account(),
+        account: queue.cost_and_violations(),
         totals: *queue.totals(),
         is_done: queue.is_done(),
         ended_ms: finished.after.as_millis(),
@@ -68,12 +69,12 @@ fn measure_shipped_policy(world: &BaselineScenario, replicas: usize) -> Baseline
 }
 
 fn assert_beats_target_tracking(trace: &str, table: &[u8]) {
-    let world = world(arrivals(table));
+    let world = scenario_with_jobs(parse_arrivals(table));
     let own = measure_shipped_policy(&world, 1);
     assert_eq!(own.account.violation_minutes, 0, "{trace}");
     for percent in [70, 80, 90] {
-        let mut rule = TargetTracking::new(percent, INITIAL, BOUNDS);
-        let other = world.measure(INITIAL, &mut rule);
+        let mut rule = TargetTracking::new(percent, INITIAL_SLOTS, SLOT_BOUNDS);
+        let other = world.measure(INITIAL_SLOTS, &mut rule);
         assert!(other.is_done);
         assert!(other.account.violation_minutes > 0, "{trace}, {percent} %");
         let (cost, others) = (own.account.worker_ms, other.account.worker_ms);
@@ -100,7 +101,7 @@ fn the_shipped_policy_serves_better_for_less_than_target_tracking_on_real_traces
 
 #[test]
 fn four_replicas_scale_as_one_does() {
-    let mut world = world(arrivals(BURSTS));
+    let mut world = scenario_with_jobs(parse_arrivals(BURSTS));
     world.jobs = world.jobs.iter().copied().filter(|job| job.at_ms < SHORT_MS).collect();
     let (one, four) = (measure_shipped_policy(&world, 1), measure_shipped_policy(&world, 4));
     assert_eq!((one.is_done, four.is_done), (true, true));

@@ -43,7 +43,7 @@ fn every_shipped_policy_has_a_scenario() {
     for entry in directory().read_dir().expect("the directory exists") {
         let path = entry.expect("the directory is readable").path();
         let name = path.file_name().expect("it is a file").to_string_lossy().into_owned();
-        let policies = PolicyFile::read(&path).expect("the file is valid").outline().declared();
+        let policies = PolicyFile::read(&path).expect("the file is valid").outline().declared_policies();
         assert!(!policies.is_empty(), "{name} declares no policy");
         shipped.extend(policies.iter().map(|policy| format!("{name}: {}", policy.name)));
     }

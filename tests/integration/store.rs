@@ -43,7 +43,7 @@ use quorate_types::{
     CycleNumber, Digest, Epoch, Height, Millis, Quantity, ReplicaIndex, SecretKey, SourceId, UnixMillis,
     View, WindowIndex,
 };
-use reader::{StoredFinding, StoredWindow, TableReader, values_of};
+use reader::{StoredFinding, StoredWindow, TableReader, expected_stored_values};
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 
 const WINDOW: Millis = Millis::from_secs(10);
@@ -121,7 +121,7 @@ async fn an_evidence_bundle_is_stored_once_under_its_digest() {
     assert_eq!(newest, NewestDocuments { plans: Vec::new(), bundles: vec![bundle] });
 }
 
-fn logged((receipt, envelope): (Receipt, Vec<u8>)) -> FoldChange {
+fn receipt_logged_change((receipt, envelope): (Receipt, Vec<u8>)) -> FoldChange {
     FoldChange::ReceiptLogged { receipt: Box::new(receipt), envelope, turn: ReceiptOrder::Newest }
 }
 
@@ -154,7 +154,7 @@ fn closed_window(start: UnixMillis, cycle: u64) -> MergedWindow {
     let value = interval(-1, 0, 1_500_000_000);
     let widest = interval(i128::MIN, -1_000_000_001, i128::MAX);
     let named = [SourceId::new("airflow").expect("a valid name")].into();
-    let missed = MissedSamples::of(MissedSources {
+    let missed = MissedSamples::from_sources(MissedSources {
         named,
         unnamed: Some(Digest::ZERO),
         unheard: UnconfirmedSources::Anybody,
@@ -208,7 +208,7 @@ async fn a_block_is_stored_once_however_often_it_is_applied() {
         ApplyOutcome::AlreadyApplied
     );
     let agreed_ms = i64::try_from(MIDNIGHT.as_millis()).expect("the time fits in an i64");
-    assert_eq!(store.applied().await, (2, digest_at(2).as_bytes().to_vec(), agreed_ms));
+    assert_eq!(store.newest_applied_block().await, (2, digest_at(2).as_bytes().to_vec(), agreed_ms));
     assert_eq!(count(&url, "block_headers").await, 2);
     assert_eq!(count(&url, "merged_windows").await, 1);
     assert_eq!(count(&url, "window_values").await, 5);
@@ -225,7 +225,7 @@ async fn a_batch_of_blocks_writes_the_same_rows_as_single_blocks() {
     ];
     let of_receipt = vec![
         FoldChange::Malformed,
-        logged(receipt(plan.digest(), ReceiptOutcome::Applied {}, 1)),
+        receipt_logged_change(receipt(plan.digest(), ReceiptOutcome::Applied {}, 1)),
         FoldChange::TimeMoved(later),
         FoldChange::WindowClosed(closed_window(later, 2)),
     ];
@@ -309,7 +309,7 @@ async fn a_store_continues_from_a_checkpoint_and_reports_the_gap() {
         );
     }
     let agreed_ms = i64::try_from(MIDNIGHT.as_millis()).expect("the time fits in an i64");
-    assert_eq!(store.applied().await, (8, base.block.as_bytes().to_vec(), agreed_ms));
+    assert_eq!(store.newest_applied_block().await, (8, base.block.as_bytes().to_vec(), agreed_ms));
     let plans = store.plans().await;
     assert_eq!(plans.iter().map(|plan| plan.seq).collect::<Vec<_>>(), [4, 9]);
     assert_eq!(plans[1].envelope, newest.envelope().to_json());
@@ -328,7 +328,7 @@ async fn a_store_continues_from_a_checkpoint_and_reports_the_gap() {
 }
 
 #[tokio::test]
-async fn another_block_of_an_applied_height_and_a_block_on_another_parent_diverge() {
+async fn a_different_block_at_an_applied_height_or_on_another_parent_is_a_divergence() {
     let (mut writer, _, url) = fresh_store().await;
     writer.apply(&block(1, vec![]), SIGNED_VIEW).await.expect("the block has the next height");
     writer.apply(&block(2, vec![]), SIGNED_VIEW).await.expect("the block has the next height");
@@ -348,7 +348,7 @@ async fn another_block_of_an_applied_height_and_a_block_on_another_parent_diverg
 }
 
 #[tokio::test]
-async fn a_block_that_fails_halfway_leaves_nothing() {
+async fn a_block_that_fails_halfway_leaves_no_rows() {
     let (mut writer, _, url) = fresh_store().await;
     let window = FoldChange::WindowClosed(closed_window(MIDNIGHT, 1));
     let plan = || FoldChange::PlanLogged(Box::new(certified_plan(7)));
@@ -457,7 +457,7 @@ async fn windows_are_read_back_exactly_from_their_daily_partitions() {
     assert_eq!(count(&url, "window_gaps").await, 1);
     assert_eq!(count(&url, "dashboard_values").await, 10);
     for window in [&evening, &morning] {
-        assert_eq!(store.values(window.window.start(WINDOW)).await, values_of(window));
+        assert_eq!(store.values(window.window.start(WINDOW)).await, expected_stored_values(window));
     }
     assert_eq!(store.windows().await, [&evening, &morning].map(StoredWindow::from));
 }
@@ -485,7 +485,8 @@ async fn plans_come_back_byte_for_byte_and_their_state_follows_the_receipts() {
         plan: first.digest(),
         effect: PlanEffect::Better,
     };
-    let changes = vec![logged(applied.clone()), logged(refused.clone()), settled];
+    let changes =
+        vec![receipt_logged_change(applied.clone()), receipt_logged_change(refused.clone()), settled];
     writer.apply(&block(2, changes), SIGNED_VIEW).await.expect("the block has the next height");
     let plans = store.plans().await;
     let states: Vec<_> = plans.iter().map(|plan| (plan.seq, &*plan.state, plan.effect.as_deref())).collect();
@@ -519,7 +520,7 @@ async fn a_refused_or_partial_receipt_does_not_override_a_plan_that_another_agen
         let logged_plan = FoldChange::PlanLogged(Box::new(plan.clone()));
         writer.apply(&block(1, vec![logged_plan]), SIGNED_VIEW).await.expect("the block has the next height");
         for (height, outcome) in (2..).zip(&outcomes) {
-            let change = logged(receipt(plan.digest(), outcome.clone(), height));
+            let change = receipt_logged_change(receipt(plan.digest(), outcome.clone(), height));
             writer
                 .apply(&block(height, vec![change]), SIGNED_VIEW)
                 .await
@@ -562,7 +563,7 @@ async fn untrusted_input_never_makes_a_block_unstorable() {
     let detail = "\0".repeat(100_000);
     let changes = vec![
         FoldChange::PlanLogged(Box::new(plan.clone())),
-        logged((wild, envelope.clone())),
+        receipt_logged_change((wild, envelope.clone())),
         FoldChange::PlanRefused { plan: None, why: PlanRefusal::NotCertified(detail.clone()) },
         FoldChange::PlanRefused { plan: Some(Digest::of(b"late")), why: PlanRefusal::Late },
         FoldChange::ReceiptRefused {
@@ -659,7 +660,10 @@ async fn findings_come_back_newest_first() {
         .await
         .expect("the block has the next height");
     let stored = [(2, &contradicted), (1, &silent), (1, &loud)];
-    assert_eq!(store.findings().await, stored.map(|(cycle, finding)| StoredFinding::of(cycle, finding)));
+    assert_eq!(
+        store.findings().await,
+        stored.map(|(cycle, finding)| StoredFinding::from_finding(cycle, finding))
+    );
     let detected = [
         Symptom::Novelty,
         Symptom::Holt,
@@ -678,12 +682,16 @@ async fn findings_come_back_newest_first() {
         .expect("the table accepts every symptom name");
     let newest = store.findings().await;
     assert!(
-        newest.iter().take(detected.len()).rev().eq(&detected.map(|finding| StoredFinding::of(3, &finding)))
+        newest
+            .iter()
+            .take(detected.len())
+            .rev()
+            .eq(&detected.map(|finding| StoredFinding::from_finding(3, &finding)))
     );
 }
 
 #[tokio::test]
-async fn scored_advice_is_counted_by_policy_and_target() {
+async fn scored_shadow_mode_plans_are_counted_by_policy_and_target() {
     let (mut writer, _, url) = fresh_store().await;
     let state = |slots| DesiredState::Slots { slots };
     let scored = |seq, regret| {

@@ -108,7 +108,7 @@ fn wait_for_store_failure(cluster: &DevTestCluster, name: &str) {
 /// Sends a GET request and returns the raw response, whatever its status code.
 fn raw_get(cluster: &DevTestCluster, path: &str) -> Option<String> {
     let patience = Duration::from_secs(5);
-    let mut stream = TcpStream::connect_timeout(&cluster.http(REPLICA_UNDER_TEST), patience).ok()?;
+    let mut stream = TcpStream::connect_timeout(&cluster.http_address(REPLICA_UNDER_TEST), patience).ok()?;
     stream.set_read_timeout(Some(patience)).ok()?;
     write!(stream, "GET {path} HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n").ok()?;
     let mut answer = String::new();
@@ -151,7 +151,7 @@ struct ExpectedRows {
     windows: Vec<String>,
 }
 
-fn expected(replica_file: &Path, height: u64) -> ExpectedRows {
+fn expected_rows_from_journal(replica_file: &Path, height: u64) -> ExpectedRows {
     let flags = ReplicaFlags { config: Some(replica_file.to_owned()), ..ReplicaFlags::default() };
     let config = ReplicaConfig::resolve(flags).expect("the replica ran with this file");
     let Membership { root, genesis, me, key, .. } =
@@ -178,7 +178,7 @@ fn expected(replica_file: &Path, height: u64) -> ExpectedRows {
         expected.count("block_headers", 1);
         while let Some(step) = cycle.poll_output() {
             if let Step::Folded(folded) = step {
-                folded.changes.iter().for_each(|change| expected.take(change));
+                folded.changes.iter().for_each(|change| expected.add_change(change));
             }
         }
     }
@@ -191,7 +191,7 @@ impl ExpectedRows {
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "changes without their own row are not counted")]
-    fn take(&mut self, change: &FoldChange) {
+    fn add_change(&mut self, change: &FoldChange) {
         match change {
             FoldChange::WindowClosed(closed) => {
                 self.count("merged_windows", 1);
@@ -222,14 +222,14 @@ impl ExpectedRows {
 
 /// Stops all replicas and compares the database with the journal. Small sets of rows are compared one by one,
 /// and the others by count.
-fn nothing_is_lost_or_stored_twice(cluster: &mut DevTestCluster, database: &TestPostgresServer, name: &str) {
+fn assert_database_matches_journal(cluster: &mut DevTestCluster, database: &TestPostgresServer, name: &str) {
     // Wait for enough windows to compare, even if the test has run quickly so far.
     cluster.wait_for_event("r0", "window_final", |reported| reported["cycle"].as_u64() > Some(6));
     wait_until_caught_up(cluster);
     cluster.stop_replicas();
-    let one = |query: &str| database.column(name, query).remove(0);
+    let one = |query: &str| database.query_column(name, query).remove(0);
     let height: u64 = one("SELECT height::text FROM applied_height").parse().expect("a height");
-    let expected = expected(&cluster.replica_file(REPLICA_UNDER_TEST), height);
+    let expected = expected_rows_from_journal(&cluster.replica_file(REPLICA_UNDER_TEST), height);
     assert_eq!(one("SELECT encode(digest, 'hex') FROM applied_height"), expected.tip);
     assert!(expected.rows["merged_windows"] > 5 && expected.rows["plans"] > 0, "{:?}", expected.rows);
     for (table, rows) in &expected.rows {
@@ -242,21 +242,21 @@ fn nothing_is_lost_or_stored_twice(cluster: &mut DevTestCluster, database: &Test
         assert_eq!(one(&format!("SELECT {stored}")), rows.to_string(), "{table}");
     }
     let windows = "SELECT concat(window_index, ' ', cycle) FROM merged_windows ORDER BY window_index";
-    let stored = database.column(name, windows);
+    let stored = database.query_column(name, windows);
     let differs = stored.iter().zip(&expected.windows).find(|(stored, expected)| stored != expected);
     assert_eq!((differs, stored.len()), (None, expected.windows.len()));
 }
 
 /// Returns options under which journals keep every block, so that the database can be compared with them.
-fn keeps_every_block() -> Options {
+fn unpruned_journal_options() -> Options {
     let policy = vec![("[[target]]\nid", "[cycle]\ncheckpoint_interval = 65536\n\n[[target]]\nid")];
     Options { policy, speed: Some(SPEED), ..Options::default() }
 }
 
 #[test]
-fn ordering_and_signing_outlive_every_fault_of_a_database_and_nothing_is_lost() {
-    let mut cluster = DevTestCluster::start(&keeps_every_block());
-    let engine = cluster.engine();
+fn consensus_and_signing_survive_every_database_fault_and_no_data_is_lost() {
+    let mut cluster = DevTestCluster::start(&unpruned_journal_options());
+    let engine = cluster.start_engine();
     let mut database = TestPostgresServer::start(temp_directory());
     let small = database.create_on_small_disk("r3");
     let url = small.clone().unwrap_or_else(|| database.create("r3"));
@@ -306,13 +306,13 @@ fn ordering_and_signing_outlive_every_fault_of_a_database_and_nothing_is_lost() 
         println!("SKIPPED: the full disk needs the right to mount a file system");
     }
     drop(engine);
-    nothing_is_lost_or_stored_twice(&mut cluster, &database, "r3");
+    assert_database_matches_journal(&mut cluster, &database, "r3");
 }
 
 #[test]
 fn a_restored_or_empty_database_is_refilled_once_and_old_partitions_are_dropped_under_load() {
-    let mut cluster = DevTestCluster::start(&keeps_every_block());
-    let engine = cluster.engine();
+    let mut cluster = DevTestCluster::start(&unpruned_journal_options());
+    let engine = cluster.start_engine();
     let mut database = TestPostgresServer::start(temp_directory());
     let url = database.create("r3");
     engine.set_backlog(BACKLOG);
@@ -335,7 +335,7 @@ fn a_restored_or_empty_database_is_refilled_once_and_old_partitions_are_dropped_
     // new one.
     let tables = "SELECT count(*)::text FROM pg_proc WHERE proname = 'ensure_day_partitions'";
     cluster.eventually("the empty database to be filled", || {
-        (database.column("r3", tables) == ["1"]).then_some(())
+        (database.query_column("r3", tables) == ["1"]).then_some(())
     });
     wait_until_caught_up(&cluster);
 
@@ -348,9 +348,9 @@ fn a_restored_or_empty_database_is_refilled_once_and_old_partitions_are_dropped_
     database.execute("r3", old_days);
     let tables = "SELECT count(*)::text FROM pg_class WHERE relkind = 'r' AND relname ~ '_[0-9]{8}$'
         AND right(relname, 8) < to_char(now() - interval '15 days', 'YYYYMMDD')";
-    assert_eq!(database.column("r3", tables), ["20"]);
+    assert_eq!(database.query_column("r3", tables), ["20"]);
     let half = "SELECT relname::text FROM pg_class WHERE relname ~ '^readings_[0-9]{8}$' ORDER BY 1 LIMIT 1";
-    let half = database.column("r3", half).remove(0);
+    let half = database.query_column("r3", half).remove(0);
     database.execute("r3", &format!("ALTER TABLE readings DETACH PARTITION {half} CONCURRENTLY"));
     // Also detach the partition of a day that is retained. That day would accept no rows.
     let ahead = "SELECT ensure_day_partition('readings', now() + interval '5 days');
@@ -361,14 +361,14 @@ fn a_restored_or_empty_database_is_refilled_once_and_old_partitions_are_dropped_
     wait_for_status(&cluster, "old partitions to be dropped", |status| {
         // Queries keep working during the sweep.
         let newest = "SELECT count(*)::text FROM merged_windows WHERE start_at > now() - interval '1 day'";
-        assert_ne!(database.column("r3", newest), ["0"]);
+        assert_ne!(database.query_column("r3", newest), ["0"]);
         status.store.tables_dropped == 21
     });
-    assert_eq!(database.column("r3", tables), ["0"]);
+    assert_eq!(database.query_column("r3", tables), ["0"]);
     wait_until_caught_up(&cluster);
     assert_eq!(cluster.status(REPLICA_UNDER_TEST).expect("the process is running").store.sweeps_failed, 0);
     drop(engine);
-    nothing_is_lost_or_stored_twice(&mut cluster, &database, "r3");
+    assert_database_matches_journal(&mut cluster, &database, "r3");
 }
 
 #[test]

@@ -201,14 +201,14 @@ fn broken_documents_and_recordings_are_refused_by_name() {
 }
 
 #[expect(clippy::print_stderr, reason = "the test output should show what was skipped")]
-fn skipped(why: &str) {
+fn print_skip_reason(why: &str) {
     eprintln!("skipped: {why}");
 }
 
 /// Runs the command line as an unprivileged user. Returns `None` if that is not possible on this machine.
 fn run_unprivileged(directory: &Path, line: &str) -> Option<(Option<i32>, String)> {
     if !geteuid().is_root() {
-        skipped("only root can become another user");
+        print_skip_reason("only root can become another user");
         return None;
     }
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
@@ -216,7 +216,9 @@ fn run_unprivileged(directory: &Path, line: &str) -> Option<(Option<i32>, String
     match command.output() {
         Ok(output) => Some((output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())),
         Err(error) => {
-            skipped(&format!("another user cannot run the program from its current location: {error}"));
+            print_skip_reason(&format!(
+                "another user cannot run the program from its current location: {error}"
+            ));
             None
         }
     }
@@ -290,7 +292,7 @@ impl SmallDisk {
         if mount.is_ok_and(|mount| mount.status.success()) {
             return Some(Self(directory));
         }
-        skipped("no disk can be mounted here");
+        print_skip_reason("no disk can be mounted here");
         None
     }
 

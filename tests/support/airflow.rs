@@ -97,11 +97,11 @@ impl RecordedAirflow {
         let routes = Router::new()
             .route("/auth/token", post(log_in))
             .route("/api/v2/version", get(version))
-            .route("/api/v2/pools/{name}", any(pool))
-            .route("/api/v2/dags/{id}", any(dag))
-            .route("/api/v2/dags/{id}/dagRuns", post(new_run))
-            .route("/api/v2/dags/{id}/dagRuns/~/taskInstances", get(tasks))
-            .route("/api/v2/dags/{id}/clearTaskInstances", post(clear))
+            .route("/api/v2/pools/{name}", any(handle_pool))
+            .route("/api/v2/dags/{id}", any(handle_dag))
+            .route("/api/v2/dags/{id}/dagRuns", post(handle_new_run))
+            .route("/api/v2/dags/{id}/dagRuns/~/taskInstances", get(handle_tasks))
+            .route("/api/v2/dags/{id}/clearTaskInstances", post(handle_clear))
             .with_state(server.clone());
         tokio::spawn(axum::serve(listener, routes).into_future());
         server
@@ -199,7 +199,7 @@ async fn version(State(server): State<RecordedAirflow>) -> Json<Value> {
     Json(json!({ "version": server.engine().version, "git_version": null }))
 }
 
-async fn pool(
+async fn handle_pool(
     State(server): State<RecordedAirflow>,
     Path(name): Path<String>,
     Query(query): Query<BTreeMap<String, String>>,
@@ -253,7 +253,7 @@ async fn pool(
     server.recorded_response_with(recorded, |answer| answer["slots"] = slots.into())
 }
 
-async fn dag(
+async fn handle_dag(
     State(server): State<RecordedAirflow>,
     Path(id): Path<String>,
     Query(query): Query<BTreeMap<String, String>>,
@@ -285,7 +285,7 @@ async fn dag(
     }
 }
 
-async fn new_run(
+async fn handle_new_run(
     State(server): State<RecordedAirflow>,
     Path(id): Path<String>,
     headers: HeaderMap,
@@ -311,7 +311,7 @@ async fn new_run(
     server.recorded_response("run")
 }
 
-async fn tasks(
+async fn handle_tasks(
     State(server): State<RecordedAirflow>,
     Path(id): Path<String>,
     Query(query): Query<BTreeMap<String, String>>,
@@ -356,7 +356,7 @@ async fn tasks(
     })
 }
 
-async fn clear(
+async fn handle_clear(
     State(server): State<RecordedAirflow>,
     Path(id): Path<String>,
     headers: HeaderMap,

@@ -158,7 +158,7 @@ fn collect(root: &Path, directory: &Path, found: &mut Vec<(String, String)>) {
         let name = path.strip_prefix(root).expect("the path is under the repository root").to_string_lossy();
         match fs::read_to_string(&path) {
             Ok(text) if EXTENSIONS.contains(&kind) || name.starts_with("dashboards/") => {
-                found.push((name.into_owned(), text))
+                found.push((name.into_owned(), text));
             }
             // These rules do not apply to binary files such as recordings and images.
             Ok(_) | Err(_) => {}

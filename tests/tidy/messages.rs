@@ -26,7 +26,7 @@ const SQL_PREFIXES: [&str; 9] =
 fn the_message_list_is_up_to_date() {
     let mut list = String::new();
     append_help(&[], &mut list);
-    for (path, text) in project_files().into_iter().filter(|(path, _)| is_product(path)) {
+    for (path, text) in project_files().into_iter().filter(|(path, _)| is_product_source(path)) {
         let messages = messages(without_tests(&path, &text));
         if !messages.is_empty() {
             write!(list, "\n== {path}\n{}\n", messages.join("\n")).expect("writing to memory does not fail");
@@ -44,7 +44,7 @@ fn the_message_list_is_up_to_date() {
     );
 }
 
-fn is_product(path: &str) -> bool {
+fn is_product_source(path: &str) -> bool {
     let helpers = ["fixtures.rs", "testing.rs", "tests.rs", "properties.rs", "openapi_check.rs", "build.rs"];
     path.starts_with("src/") && path.ends_with(".rs") && !helpers.iter().any(|name| path.ends_with(name))
 }

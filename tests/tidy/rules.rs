@@ -59,7 +59,7 @@ const FORBIDDEN_PHRASES: &[&str] = &[
     concat!("as", " instructed"),
 ];
 
-const MAIN_LINES: usize = 60;
+const MAX_MAIN_LINES: usize = 60;
 
 /// A violation of one rule at one line of a file.
 #[derive(Debug, PartialEq, Eq)]
@@ -100,8 +100,8 @@ pub(crate) fn check(path: &str, text: &str) -> Vec<TidyViolation> {
                 .to_owned(),
         );
     }
-    if path == "src/main.rs" && text.lines().count() > MAIN_LINES {
-        breach(MAIN_LINES + 1, format!("main.rs must have at most {MAIN_LINES} lines"));
+    if path == "src/main.rs" && text.lines().count() > MAX_MAIN_LINES {
+        breach(MAX_MAIN_LINES + 1, format!("main.rs must have at most {MAX_MAIN_LINES} lines"));
     }
     let code = without_comments_and_strings(text);
     let shipped = without_tests(path, &code);
@@ -132,7 +132,7 @@ fn contains_word(line: &str, word: &str) -> bool {
 
 fn check_io_usage(path: &str, line: usize, named: &[String], breach: &mut impl FnMut(usize, String)) {
     let is_core = path.starts_with("src/") || path.starts_with("tests/sim/src/");
-    if !is_core || IO.iter().any(|entry| covers(entry, path)) {
+    if !is_core || IO.iter().any(|entry| entry_covers_path(entry, path)) {
         return;
     }
     for world in IO_ONLY_PATHS {
@@ -142,13 +142,13 @@ fn check_io_usage(path: &str, line: usize, named: &[String], breach: &mut impl F
     }
 }
 
-fn covers(entry: &str, path: &str) -> bool {
+fn entry_covers_path(entry: &str, path: &str) -> bool {
     path == entry || (entry.ends_with('/') && path.starts_with(entry))
 }
 
 /// Checks that an entry of [`IO`] exists.
 pub(crate) fn check_io_entry(entry: &str, files: &[(String, String)]) -> Option<TidyViolation> {
-    let exists = files.iter().any(|(path, _)| covers(entry, path));
+    let exists = files.iter().any(|(path, _)| entry_covers_path(entry, path));
     (!exists).then(|| TidyViolation::new(entry, 1, "is listed as I/O but does not exist".to_owned()))
 }
 

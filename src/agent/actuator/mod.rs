@@ -235,7 +235,7 @@ fn redacted_excerpt<'a>(text: String, secrets: impl IntoIterator<Item = &'a Secr
 }
 
 /// Returns the suggested next step for an HTTP error status.
-const fn advice_for_status(status: StatusCode) -> &'static str {
+const fn next_step_for_status(status: StatusCode) -> &'static str {
     match status {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
             "next: check the user, the password or token, and the user's permissions"

@@ -89,7 +89,7 @@ impl SecretSource {
 
 impl Secret {
     /// Wraps a secret that was received over the network.
-    pub const fn received(text: String) -> Self {
+    pub const fn from_network(text: String) -> Self {
         Self(text)
     }
 
@@ -158,11 +158,12 @@ mod tests {
 
     #[test]
     fn a_secret_is_redacted_from_debug_output_and_responses() {
-        let secret = super::Secret::received("s3cret".to_owned());
+        let secret = super::Secret::from_network("s3cret".to_owned());
         assert_eq!(format!("{secret:?}"), "Secret(..)");
         assert_eq!(secret.redact("bad token s3cret!"), "bad token (secret)!");
-        let hook =
-            super::Secret::received("https://chat.example/services/team/hook-4711?sig=signature".to_owned());
+        let hook = super::Secret::from_network(
+            "https://chat.example/services/team/hook-4711?sig=signature".to_owned(),
+        );
         assert_eq!(
             hook.redact("no /services/team/hook-4711, signature"),
             "no /(secret)/team/(secret), (secret)"

@@ -88,7 +88,7 @@ impl PoolMetrics {
                 let Some(pools) = shared.upgrade() else { return };
                 let pools = pools.lock().unwrap_or_else(PoisonError::into_inner).clone();
                 if !pools.is_empty() {
-                    export(&client, &address, metrics(&pools, started, wall_clock())).await;
+                    export(&client, &address, build_metrics_request(&pools, started, wall_clock())).await;
                 }
             }
         });
@@ -193,7 +193,7 @@ impl Actuator for WorkerPool {
 
     async fn set(&self, plan: &Certified<Plan>, aim: ApplyGoal, _: PlanAttempt) -> Result<(), ActuatorError> {
         let (answer, answered) = oneshot::channel();
-        let request = PoolRequest::Set(aim.of(plan.document()), answer);
+        let request = PoolRequest::Set(aim.state_in(plan.document()), answer);
         self.requests.send(request).await.map_err(|_| stopped_error())?;
         let kept = answered.await.map_err(|_| stopped_error())?;
         kept.map_err(|error| ActuatorError::Pool(format!("cannot save the state: {error}")))
@@ -224,7 +224,7 @@ impl WorkerPoolTask {
                     Some(request) => self.handle_request(request),
                     None => return,
                 },
-                () = tick(&mut arrivals) => self.queued = (self.queued + 1).min(MAX_QUEUED_JOBS),
+                () = wait_for_interval(&mut arrivals) => self.queued = (self.queued + 1).min(MAX_QUEUED_JOBS),
                 Some(_) = self.running.join_next() => {}
             }
         }
@@ -265,7 +265,7 @@ impl WorkerPoolTask {
     }
 }
 
-fn metrics(
+fn build_metrics_request(
     pools: &BTreeMap<TargetId, PoolGauges>,
     started: UnixMillis,
     now: UnixMillis,
@@ -317,7 +317,7 @@ fn new_interval(period: Duration) -> Interval {
     interval
 }
 
-async fn tick(interval: &mut Option<Interval>) {
+async fn wait_for_interval(interval: &mut Option<Interval>) {
     match interval {
         Some(interval) => drop(interval.tick().await),
         None => std::future::pending().await,

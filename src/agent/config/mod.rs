@@ -110,7 +110,7 @@ struct ExecCommandConfig {
 impl AgentFile {
     /// Returns whether the file at `path` looks like an agent config file.
     #[must_use]
-    pub fn is_at(path: &Path) -> bool {
+    pub fn is_config_file(path: &Path) -> bool {
         let table = quorate_runtime::text_file::read(path)
             .ok()
             .and_then(|text| toml::from_str::<toml::Table>(&text).ok());
@@ -146,7 +146,7 @@ impl AgentFile {
             if engines.iter().any(|earlier| earlier.name == *engine.name.get_ref()) {
                 return Err(checking.source.error(engine.name.span(), "another engine has this name"));
             }
-            engines.push(checking.engine(engine)?);
+            engines.push(checking.validate_engine(engine)?);
         }
         let path = |path: Option<PathBuf>| path.map(|path| base_dir.join(path));
         Ok(Self {
@@ -156,13 +156,13 @@ impl AgentFile {
             replicas: file.replicas,
             ca_file: path(file.ca_file),
             token_file: path(file.token_file),
-            stale_after: checking.duration(file.stale_after.as_ref())?,
-            clock_tolerance: checking.duration(file.clock_tolerance.as_ref())?,
+            stale_after: checking.validate_duration(file.stale_after.as_ref())?,
+            clock_tolerance: checking.validate_duration(file.clock_tolerance.as_ref())?,
             envelopes_dir: path(file.envelopes_dir),
             http: file.http,
             otlp_traces: file.otlp_traces,
             name: name.to_owned(),
-            owners: file.owner.map(|owners| checking.owners(&owners)).transpose()?,
+            owners: file.owner.map(|owners| checking.validate_owners(&owners)).transpose()?,
             engines,
         })
     }
@@ -185,13 +185,13 @@ impl TargetSelector {
     /// its targets would apply all of their plans to the same resource.
     fn check_placeholders(&self, parts: &[&str], uses_name: bool) -> Result<(), String> {
         for (id, part) in self.ids.iter().flat_map(|id| parts.iter().map(move |part| (id, part))) {
-            if !id.has_part(part) {
+            if !id.has_placeholder(part) {
                 return Err(format!(
                     "{{target.{part}}} has no value, because the pattern {id} has no {{{part}}}"
                 ));
             }
         }
-        let is_one = matches!(&self.ids[..], [id] if id.only().is_some());
+        let is_one = matches!(&self.ids[..], [id] if id.literal_target().is_some());
         if is_one || uses_name || !parts.is_empty() {
             return Ok(());
         }
@@ -207,7 +207,7 @@ struct AgentFileValidator<'a> {
 }
 
 impl AgentFileValidator<'_> {
-    fn duration(&self, span: Option<&Spanned<DurationText>>) -> Result<Option<Millis>, ConfigError> {
+    fn validate_duration(&self, span: Option<&Spanned<DurationText>>) -> Result<Option<Millis>, ConfigError> {
         match span {
             Some(span) if span.get_ref().0 < Millis::from_secs(1) => {
                 Err(self.source.error(span.span(), "the duration must be at least 1s"))
@@ -216,22 +216,22 @@ impl AgentFileValidator<'_> {
         }
     }
 
-    fn owners(&self, texts: &Spanned<StringOrList>) -> Result<BTreeSet<String>, ConfigError> {
-        match texts.get_ref().all() {
+    fn validate_owners(&self, texts: &Spanned<StringOrList>) -> Result<BTreeSet<String>, ConfigError> {
+        match texts.get_ref().as_slice() {
             [] => Err(self.source.error(texts.span(), "list at least one owner, using its name in the root")),
             owners => Ok(owners.iter().cloned().collect()),
         }
     }
 
-    fn timeout(
+    fn validate_timeout(
         &self,
         span: Option<&Spanned<DurationText>>,
         default: Millis,
     ) -> Result<Duration, ConfigError> {
-        Ok(Duration::from_millis(self.duration(span)?.unwrap_or(default).as_millis()))
+        Ok(Duration::from_millis(self.validate_duration(span)?.unwrap_or(default).as_millis()))
     }
 
-    fn engine(&self, engine: EngineText) -> Result<EngineTable, ConfigError> {
+    fn validate_engine(&self, engine: EngineText) -> Result<EngineTable, ConfigError> {
         let EngineText { name, at_once, reads_per_second, ca_file, airflow, worker_pool_metrics, target } =
             engine;
         ShortName::new(name.get_ref()).map_err(|error| self.source.error(name.span(), error.to_string()))?;
@@ -246,24 +246,26 @@ impl AgentFileValidator<'_> {
             pool_metrics: worker_pool_metrics,
             targets: target
                 .into_iter()
-                .map(|table| self.target(table, airflow.as_ref()))
+                .map(|table| self.validate_target(table, airflow.as_ref()))
                 .collect::<Result<_, _>>()?,
         })
     }
 
-    fn patterns(&self, texts: &Spanned<StringOrList>) -> Result<Vec<TargetPattern>, ConfigError> {
-        let patterns: Result<_, String> = texts.get_ref().all().iter().map(|text| text.parse()).collect();
+    fn parse_patterns(&self, texts: &Spanned<StringOrList>) -> Result<Vec<TargetPattern>, ConfigError> {
+        let patterns: Result<_, String> =
+            texts.get_ref().as_slice().iter().map(|text| text.parse()).collect();
         patterns.map_err(|error| self.source.error(texts.span(), error))
     }
 
-    fn target(
+    fn validate_target(
         &self,
         table: EngineTargetText,
         airflow: Option<&AirflowText>,
     ) -> Result<(TargetSelector, ActuatorConfig), ConfigError> {
         let wrong = |message: &str| self.source.error(table.id.span(), message);
-        let except = table.except.as_ref().map(|except| self.patterns(except)).transpose()?;
-        let cover = TargetSelector { ids: self.patterns(&table.id)?, except: except.unwrap_or_default() };
+        let except = table.except.as_ref().map(|except| self.parse_patterns(except)).transpose()?;
+        let cover =
+            TargetSelector { ids: self.parse_patterns(&table.id)?, except: except.unwrap_or_default() };
         if cover.ids.is_empty() {
             return Err(wrong("`id` must list at least one target"));
         }
@@ -277,7 +279,7 @@ impl AgentFileValidator<'_> {
             let airflow =
                 airflow.ok_or_else(|| wrong("this target's engine needs `airflow = { url = ... }`"))?;
             texts.push(target.name_mut().clone());
-            ways.push(ActuatorConfig::Airflow(self.airflow(airflow, target)?));
+            ways.push(ActuatorConfig::Airflow(self.build_airflow_settings(airflow, target)?));
         }
         if let Some(words) = table.command {
             let (program, arguments) = words.split_first().ok_or_else(|| wrong("`command` is empty"))?;
@@ -287,7 +289,7 @@ impl AgentFileValidator<'_> {
             } else {
                 program.clone()
             };
-            let timeout = self.timeout(table.command_timeout.as_ref(), COMMAND_TIMEOUT)?;
+            let timeout = self.validate_timeout(table.command_timeout.as_ref(), COMMAND_TIMEOUT)?;
             ways.push(ActuatorConfig::Exec(ExecCommandConfig {
                 program,
                 arguments: arguments.to_vec(),
@@ -312,7 +314,11 @@ impl AgentFileValidator<'_> {
         Ok((cover, through))
     }
 
-    fn airflow(&self, text: &AirflowText, target: AirflowTarget) -> Result<AirflowSettings, ConfigError> {
+    fn build_airflow_settings(
+        &self,
+        text: &AirflowText,
+        target: AirflowTarget,
+    ) -> Result<AirflowSettings, ConfigError> {
         let file = |path: &PathBuf| SecretSource::File(self.base_dir.join(path));
         let login = match (&text.user, &text.password_file, &text.token_file) {
             (Some(user), password, None) => {
@@ -328,7 +334,7 @@ impl AgentFileValidator<'_> {
                 return Err(self.source.error(text.url.span(), message));
             }
         };
-        let timeout = self.timeout(text.timeout.as_ref(), AIRFLOW_TIMEOUT)?;
+        let timeout = self.validate_timeout(text.timeout.as_ref(), AIRFLOW_TIMEOUT)?;
         Ok(AirflowSettings {
             url: text.url.get_ref().clone(),
             in_clear: text.in_clear,
@@ -336,6 +342,15 @@ impl AgentFileValidator<'_> {
             target,
             timeout,
         })
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl AgentFile {
+    #[must_use]
+    pub fn is_at(path: &Path) -> bool {
+        Self::is_config_file(path)
     }
 }
 

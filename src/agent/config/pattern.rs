@@ -39,7 +39,7 @@ impl FromStr for TargetPattern {
             (piece, rest) = if let Some(after) = rest.strip_prefix('*') {
                 (PatternSegment::Any, after)
             } else if let Some(after) = rest.strip_prefix('{') {
-                let part = after.split_once('}').filter(|(name, _)| is_name(name));
+                let part = after.split_once('}').filter(|(name, _)| is_placeholder_name(name));
                 let (name, after) = part.ok_or_else(|| wrong("write a placeholder like {dag_id}"))?;
                 if segments.contains(&PatternSegment::Part(name.to_owned())) {
                     return Err(wrong("it uses the same placeholder twice"));
@@ -65,7 +65,7 @@ impl FromStr for TargetPattern {
 impl TargetPattern {
     /// Returns the single target that the pattern matches, if it has no wildcards.
     #[must_use]
-    pub fn only(&self) -> Option<TargetId> {
+    pub fn literal_target(&self) -> Option<TargetId> {
         TargetId::new(&*self.text).ok()
     }
 
@@ -98,12 +98,12 @@ impl TargetPattern {
         let by_labels =
             || match_segments(&self.segments.iter().map(labelled).collect::<Vec<_>>(), target.as_str());
         let mut values = self.captures(target).or_else(by_labels)?;
-        let own = labels.keys().filter(|key| self.has_part(key));
+        let own = labels.keys().filter(|key| self.has_placeholder(key));
         values.extend(own.filter_map(|key| Some((key.clone(), label(key)?.clone()))));
         Some(values)
     }
 
-    pub(super) fn has_part(&self, name: &str) -> bool {
+    pub(super) fn has_placeholder(&self, name: &str) -> bool {
         self.segments.contains(&PatternSegment::Part(name.to_owned()))
     }
 }
@@ -114,7 +114,7 @@ impl fmt::Display for TargetPattern {
     }
 }
 
-fn is_name(name: &str) -> bool {
+fn is_placeholder_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte))
 }
 
@@ -154,6 +154,15 @@ pub(super) fn fill_placeholders(text: &str, target: &TargetId, parts: &NameCaptu
             None => filled + "{" + piece,
         }
     })
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl TargetPattern {
+    #[must_use]
+    pub fn only(&self) -> Option<TargetId> {
+        self.literal_target()
+    }
 }
 
 #[cfg(test)]

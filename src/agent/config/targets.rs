@@ -69,7 +69,7 @@ impl FileTargets {
     }
 
     /// Returns one actuator per Airflow and kind of target, for checking logins and versions.
-    pub fn airflows(&self) -> impl Iterator<Item = &AirflowActuator> {
+    pub fn airflow_actuators(&self) -> impl Iterator<Item = &AirflowActuator> {
         let mut seen = Vec::new();
         self.tables.iter().filter_map(move |table| {
             let ActuatorPrototype::Airflow(airflow, target) = &table.prototype else { return None };
@@ -84,7 +84,7 @@ impl FileTargets {
 
 fn open_engine(table: &EngineTable) -> Result<Vec<EngineTargetTable>, String> {
     let settings = ClientSettings { ca: table.ca_file.clone(), token_file: None, is_for_engines: true };
-    let client = HttpClient::with(&settings).map_err(|error| with_causes(&error))?;
+    let client = HttpClient::from_settings(&settings).map_err(|error| with_causes(&error))?;
     let engine = table
         .reads_per_second
         .into_iter()
@@ -145,7 +145,9 @@ impl TargetProvider for FileTargets {
             let (index, parts) = selector.match_target(target, labels)?;
             matched.insert(index);
             Some(
-                prototype.actuator(target, parts, &self.state_dir).map(|actuator| (actuator, engine.clone())),
+                prototype
+                    .create_actuator(target, parts, &self.state_dir)
+                    .map(|actuator| (actuator, engine.clone())),
             )
         })
     }
@@ -167,7 +169,7 @@ impl TargetProvider for FileTargets {
 }
 
 impl ActuatorPrototype {
-    fn actuator(
+    fn create_actuator(
         &self,
         target: &TargetId,
         parts: NameCaptures,
@@ -206,5 +208,13 @@ impl ActuatorPrototype {
                 pool.map(AnyActuator::WorkerPool).map_err(|error| with_causes(&error))
             }
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl FileTargets {
+    pub fn airflows(&self) -> impl Iterator<Item = &AirflowActuator> {
+        self.airflow_actuators()
     }
 }

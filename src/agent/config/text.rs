@@ -88,7 +88,7 @@ pub(super) enum StringOrList {
 }
 
 impl StringOrList {
-    pub(super) fn all(&self) -> &[String] {
+    pub(super) fn as_slice(&self) -> &[String] {
         match self {
             Self::One(text) => std::slice::from_ref(text),
             Self::Several(texts) => texts,

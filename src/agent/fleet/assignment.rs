@@ -41,7 +41,7 @@ impl<T: TargetProvider> WorkerAssignment<T> {
     pub(super) fn new(common: Arc<AgentContext>, targets: T) -> Result<Self, AgentError> {
         let owners = match targets.owners() {
             Some(owners) => Some(owners),
-            None => common.paths.owners()?,
+            None => common.paths.read_owners()?,
         };
         let (served, refused) = Default::default();
         Ok(Self { common, targets, owners: owners.map(Arc::new), served, refused, counts: None })
@@ -61,7 +61,8 @@ impl<T: TargetProvider> WorkerAssignment<T> {
             {
                 common.status.remove(&target);
             }
-            let is_complete = view.shards.values().all(|shard| shard.head.is_none() || shard.is_confirmed());
+            let is_complete =
+                view.shards.values().all(|shard| shard.head.is_none() || shard.is_roster_confirmed());
             (self.candidates(&view), view.target_shards.len(), is_complete)
         };
         let (mut workers, mut events) = (Vec::new(), Vec::new());
@@ -97,7 +98,8 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         let unserved = view.target_shards.keys().filter(|target| !self.served.contains(*target));
         let candidate = |target: &TargetId| {
             // Before the first head, the saved roster lets a worker follow its plan's `on_stale`.
-            let shard = view.shard_of(target).filter(|shard| shard.head.is_none() || shard.is_confirmed())?;
+            let shard =
+                view.shard_of(target).filter(|shard| shard.head.is_none() || shard.is_roster_confirmed())?;
             let entry = shard.roster.entry(target);
             let is_covered =
                 self.targets.covers(target, entry.map_or(&BTreeMap::new(), |entry| &entry.labels));
@@ -152,11 +154,11 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         };
         let made = self.targets.actuator_with_labels(target, &labels)?;
         Some(made.and_then(|(actuator, engine)| {
-            self.start(target, grant, actuator, engine).map_err(|error| with_causes(&error))
+            self.load_worker(target, grant, actuator, engine).map_err(|error| with_causes(&error))
         }))
     }
 
-    fn start(
+    fn load_worker(
         &self,
         target: &TargetId,
         grant: Grant,

@@ -18,14 +18,14 @@ pub(super) const LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
 };
 
 /// Returns the status handle of an agent that needs two of three replicas.
-pub fn insight() -> AgentStatusHandle {
+pub fn sample_status_handle() -> AgentStatusHandle {
     let breaker = |name: &str| SharedCircuitBreaker::new(name, LIMITS);
     let insight = AgentStatusHandle::new(Some(target()), 2, ["r0", "r1", "r2"].map(breaker).into());
     insight.add(target(), breaker("engine"));
     insight
 }
 
-pub async fn ask(insight: &AgentStatusHandle, path: &str) -> (u16, String) {
+pub async fn get_response(insight: &AgentStatusHandle, path: &str) -> (u16, String) {
     let request = Request::get(path).body(Body::empty()).expect("a valid request");
     let answer = insight.routes(ListenerMetrics::default()).oneshot(request).await;
     let answer = answer.expect("a router does not fail");

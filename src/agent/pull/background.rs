@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::{body::Bytes, http::StatusCode};
 use tokio::task::JoinSet;
 
-use super::{AgentReplicaClient, RESPONSE_TIMEOUT, ReplicaRequestResult, next_response, reachable};
+use super::{AgentReplicaClient, RESPONSE_TIMEOUT, ReplicaRequestResult, next_response, start_attempts};
 use crate::fault::ResponseFault;
 use quorate_api::StateReportResponse;
 use quorate_documents::roster::{MAX_ROSTER_BYTES, Roster};
@@ -63,7 +63,7 @@ impl AgentReplicaClient {
     /// false entry from a faulty replica would block a report built from the union.
     pub(crate) async fn send_state_report(&self, report: &Envelope) -> Option<Vec<BTreeSet<TargetId>>> {
         let (mut asked, body) = (JoinSet::<ReplicaRequestResult>::new(), Bytes::from(report.to_json()));
-        for (address, attempt) in reachable(&self.background_peers) {
+        for (address, attempt) in start_attempts(&self.background_peers) {
             let (client, body) = (self.client.clone(), body.clone());
             asked.spawn(async move {
                 let bounds = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_ENVELOPE_BYTES };
@@ -71,7 +71,7 @@ impl AgentReplicaClient {
                     .post(&format!("{address}/v1/state-reports"), "application/json", body, bounds)
                     .await;
                 end_attempt(attempt, &answer);
-                (address, answer.map_err(|error| ResponseFault::of_http(&error)))
+                (address, answer.map_err(|error| ResponseFault::from_http_error(&error)))
             });
         }
         let mut news = Vec::new();

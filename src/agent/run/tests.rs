@@ -43,7 +43,7 @@ use quorate_execute::{
     feed::Feed,
 };
 use quorate_knowledge::log::command::ControlCommand;
-use quorate_replica::api::{CommandSubmission, router, testing::api_over};
+use quorate_replica::api::{CommandSubmission, router, testing::api_with_feed};
 use quorate_runtime::{clock::wall_clock, http::client::HttpClient};
 use quorate_types::{CycleNumber, Digest, Epoch, Millis, SecretKey, Shard, ShortName, UnixMillis};
 
@@ -58,7 +58,7 @@ async fn a_plan_is_verified_applied_read_back_and_confirmed_by_a_receipt() {
     let plan = fresh_plan();
     let head = fresh_head(8, Mode::Act, &plan);
     cluster.publish(&plan, &head);
-    let receipt = cluster.receipt().await;
+    let receipt = cluster.next_receipt().await;
     assert_eq!(receipt.outcome, ReceiptOutcome::Applied {});
     assert_eq!((receipt.before, receipt.after, receipt.counter), (slots(3), slots(6), 1));
     assert_eq!(target.state(), slots(6));
@@ -120,7 +120,7 @@ async fn plan_events_are_emitted_only_after_the_target_is_set() {
         }
     });
     // No events are consumed until the target has been set.
-    assert_eq!(cluster.receipt().await.outcome, ReceiptOutcome::Applied {});
+    assert_eq!(cluster.next_receipt().await.outcome, ReceiptOutcome::Applied {});
     let [reported] = reported.lock().expect("the lock is not poisoned")[..] else {
         panic!("the target must be set exactly once")
     };
@@ -204,7 +204,7 @@ async fn a_notification_is_sent_without_reading_the_target() {
         cluster.publish(&notice, &fresh_head(8, Mode::Act, &notice));
         let directory = tempfile::tempdir().expect("a temporary directory");
         let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
-        let receipt = cluster.receipt().await;
+        let receipt = cluster.next_receipt().await;
         assert_eq!((receipt.outcome, receipt.before), (outcome, DesiredState::Untold {}));
         assert_eq!(receipt.after, after);
         assert_eq!(
@@ -229,7 +229,7 @@ async fn a_partial_change_is_reported_as_partial() {
     let plan = fresh_plan();
     cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
     let mut agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
-    let receipt = cluster.receipt().await;
+    let receipt = cluster.next_receipt().await;
     assert_eq!(receipt.outcome, ReceiptOutcome::Partial {});
     assert_eq!((receipt.before, receipt.after), (slots(3), slots(3)));
     let failed = |event: &AgentEvent| {
@@ -263,7 +263,7 @@ async fn receipts_dropped_from_a_full_outbox_are_counted() {
                 at: wall_clock(),
             };
             let progress = PlanProgress::Done { outcome: ReceiptOutcome::Noop {} };
-            state.conclude(certified_plan(&older), progress, account, &agent_key());
+            state.record_outcome(certified_plan(&older), progress, account, &agent_key());
         }
         file.save(&state).expect("the directory is writable");
     }
@@ -306,7 +306,7 @@ async fn lying_stalling_and_unreachable_replicas_are_tolerated() {
     };
     agent.wait_for(|event| uncertified(event).then_some(())).await;
     cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
-    let receipt = cluster.receipt().await;
+    let receipt = cluster.next_receipt().await;
     assert_eq!(receipt.outcome, ReceiptOutcome::Applied {});
     assert!(receipt.refused_documents > 0);
     agent.stop().await;
@@ -325,7 +325,7 @@ async fn the_agent_follows_the_signed_root_that_enough_replicas_serve() {
     let (missing, server) = serve(Router::new()).await;
     server.abort();
     let verified = |envelope: &[u8]| {
-        let root = VerifiedRoot::following(verified_root().as_predecessor(), envelope).ok()?;
+        let root = VerifiedRoot::verify_successor(verified_root().as_predecessor(), envelope).ok()?;
         Some(root.committee().root())
     };
     let one_each = [addresses[0].clone(), addresses[1].clone(), missing];
@@ -346,7 +346,7 @@ async fn one_replica_is_not_enough_and_stale_heads_roll_the_plan_back() {
     let plan = fresh_plan();
     cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
     let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
-    assert_eq!(cluster.receipt().await.outcome, ReceiptOutcome::Applied {});
+    assert_eq!(cluster.next_receipt().await.outcome, ReceiptOutcome::Applied {});
     agent.stop().await;
 
     // The documents are unchanged, but only one replica is still reachable.
@@ -368,9 +368,9 @@ async fn one_replica_is_not_enough_and_stale_heads_roll_the_plan_back() {
     // Once the cluster is back and publishes a new head, the plan is applied again.
     let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
     cluster.publish(&plan, &fresh_head(9, Mode::Act, &plan));
-    let mut last = cluster.receipt().await;
+    let mut last = cluster.next_receipt().await;
     while last.outcome != (ReceiptOutcome::Applied {}) || last.counter < 3 {
-        last = cluster.receipt().await;
+        last = cluster.next_receipt().await;
     }
     assert_eq!(target.state(), slots(6));
     agent.stop().await;
@@ -420,7 +420,7 @@ async fn a_target_in_an_unexpected_state_gets_the_certified_rollback() {
     let plan = fresh_plan();
     cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
     let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
-    let receipt = cluster.receipt().await;
+    let receipt = cluster.next_receipt().await;
     assert_eq!(receipt.outcome, ReceiptOutcome::Reverted {});
     assert_eq!((receipt.before, receipt.after), (slots(3), slots(3)));
     agent.stop().await;
@@ -436,7 +436,7 @@ async fn receipts_show_the_actual_state_when_a_change_or_rollback_fails() {
         let plan = fresh_plan();
         cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
         let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
-        let receipt = cluster.receipt().await;
+        let receipt = cluster.next_receipt().await;
         assert_eq!(receipt.outcome, ReceiptOutcome::Refused { why: Refusal::TargetFailed });
         assert_eq!((receipt.before, receipt.after), (after.min(slots(3)), after));
         agent.stop().await;
@@ -464,7 +464,7 @@ async fn an_agent_killed_while_applying_recovers_by_reading_the_target() {
         let target = ScriptedTarget::accepting_all_changes(found);
         let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
         cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
-        let receipt = cluster.receipt().await;
+        let receipt = cluster.next_receipt().await;
         assert_eq!((receipt.outcome, receipt.after), (outcome, after), "found {found:?}");
         assert_eq!((receipt.before, receipt.counter), (slots(3), 1));
         agent.stop().await;
@@ -479,7 +479,7 @@ async fn two_plans_with_the_same_number_stop_the_agent_until_an_operator_clears_
     let plan = fresh_plan();
     cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
     let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
-    assert_eq!(cluster.receipt().await.outcome, ReceiptOutcome::Applied {});
+    assert_eq!(cluster.next_receipt().await.outcome, ReceiptOutcome::Applied {});
     let other = Plan { desired: slots(7), ..plan.clone() };
     let contradicting = fresh_head(9, Mode::Act, &other);
     cluster.publish(&other, &contradicting);
@@ -511,7 +511,7 @@ async fn two_plans_with_the_same_number_stop_the_agent_until_an_operator_clears_
     {
         let opened = StateFile::open(&directory.path().join("state"), &verified_root(), &self::target());
         let (file, mut state) = opened.expect("the agent has ended");
-        assert!(state.clear(proof.digest()));
+        assert!(state.clear_equivocation(proof.digest()));
         file.save(&state).expect("the directory is writable");
     }
     let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
@@ -561,7 +561,7 @@ async fn a_day_of_clock_skew_is_reported_and_blocks_new_plans_until_it_is_fixed(
         let plan = fresh_plan();
         cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
         let mut agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
-        assert_eq!(cluster.receipt().await.outcome, ReceiptOutcome::Applied {});
+        assert_eq!(cluster.next_receipt().await.outcome, ReceiptOutcome::Applied {});
 
         let now = shift(wall_clock());
         let next = Plan {
@@ -610,7 +610,7 @@ async fn a_plan_with_on_stale_hold_stays_in_effect_during_and_after_stale_heads(
     cluster.publish(&plan, &fresh_head(9, Mode::Act, &plan));
     agent.wait_for(idle(IdleReason::UpToDate)).await;
     assert_eq!(target.state(), slots(6));
-    assert_eq!(cluster.receipt().await.outcome, ReceiptOutcome::Applied {});
+    assert_eq!(cluster.next_receipt().await.outcome, ReceiptOutcome::Applied {});
     agent.stop().await;
 }
 
@@ -622,7 +622,7 @@ async fn a_partitioned_agent_does_not_change_a_stopped_target() {
     let plan = fresh_plan();
     cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
     let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
-    assert_eq!(cluster.receipt().await.outcome, ReceiptOutcome::Applied {});
+    assert_eq!(cluster.next_receipt().await.outcome, ReceiptOutcome::Applied {});
     agent.stop().await;
 
     // The agent receives the stop, and then loses contact with the cluster.
@@ -662,7 +662,7 @@ async fn receipts_that_an_older_key_signed_reach_the_quorum_under_the_agents_new
         };
         let progress = PlanProgress::Done { outcome: ReceiptOutcome::Noop {} };
         let unbound = SecretKey::from_seed(&[77; 32]);
-        state.conclude(certified_plan(&older), progress, account, &unbound);
+        state.record_outcome(certified_plan(&older), progress, account, &unbound);
         file.save(&state).expect("the directory is writable");
     }
     cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
@@ -682,7 +682,7 @@ async fn a_partitioned_agent_never_undoes_a_later_change() {
     let plan = fresh_plan();
     cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
     let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
-    assert_eq!(cluster.receipt().await.outcome, ReceiptOutcome::Applied {});
+    assert_eq!(cluster.next_receipt().await.outcome, ReceiptOutcome::Applied {});
     agent.stop().await;
 
     // Meanwhile another agent, which can reach the quorum, has applied a newer plan.

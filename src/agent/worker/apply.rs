@@ -32,7 +32,7 @@ pub(super) enum ChangeTiming {
 }
 
 impl<A: Actuator> TargetWorker<A> {
-    pub(super) async fn refuse(
+    pub(super) async fn refuse_plan(
         &mut self,
         plan: Certified<Plan>,
         why: Refusal,
@@ -60,7 +60,7 @@ impl<A: Actuator> TargetWorker<A> {
         before: DesiredState,
         aim: ApplyGoal,
     ) -> Result<(), AgentError> {
-        let (seq, state) = (plan.document().seq, aim.of(plan.document()));
+        let (seq, state) = (plan.document().seq, aim.state_in(plan.document()));
         self.state.start_applying(plan.clone(), before, aim);
         self.save().await?;
         let attempt = self.state.plan().map_or(PlanAttempt::FIRST, |mark| mark.attempt);
@@ -95,7 +95,7 @@ impl<A: Actuator> TargetWorker<A> {
         let Some(after) = self.read(&plan, Priority::Normal).await? else { return Ok(()) };
         let seq = plan.document().seq;
         self.emit(AgentEvent::ReadBack { seq, state: after }).await?;
-        match (ReadBackResult::of(before, aim.of(plan.document()), after), aim) {
+        match (ReadBackResult::classify(before, aim.state_in(plan.document()), after), aim) {
             (ReadBackResult::Reached, ApplyGoal::Desired) => {
                 self.finish_plan(plan, ReceiptOutcome::Applied {}, before, after).await
             }
@@ -114,16 +114,18 @@ impl<A: Actuator> TargetWorker<A> {
                 }
                 // The target may have been changed externally since this agent was killed. Do not undo that
                 // change.
-                ChangeTiming::Earlier => self.give_up(plan, Refusal::Precondition, before, after).await,
+                ChangeTiming::Earlier => {
+                    self.finish_as_refused(plan, Refusal::Precondition, before, after).await
+                }
             },
             (ReadBackResult::Elsewhere, ApplyGoal::Rollback)
             | (ReadBackResult::Unchanged | ReadBackResult::Elsewhere, ApplyGoal::Revert) => {
-                self.give_up(plan, Refusal::TargetFailed, before, after).await
+                self.finish_as_refused(plan, Refusal::TargetFailed, before, after).await
             }
         }
     }
 
-    async fn give_up(
+    async fn finish_as_refused(
         &mut self,
         plan: Certified<Plan>,
         why: Refusal,
@@ -143,7 +145,7 @@ impl<A: Actuator> TargetWorker<A> {
     ) -> Result<(), AgentError> {
         match (when, aim) {
             (ChangeTiming::JustNow, ApplyGoal::Desired) => {
-                self.give_up(plan, Refusal::TargetFailed, state, state).await
+                self.finish_as_refused(plan, Refusal::TargetFailed, state, state).await
             }
             (ChangeTiming::JustNowPartially, ApplyGoal::Desired) => {
                 self.emit(AgentEvent::DoneInPart { seq: plan.document().seq }).await?;
@@ -154,7 +156,7 @@ impl<A: Actuator> TargetWorker<A> {
                 ChangeTiming::JustNow | ChangeTiming::JustNowPartially | ChangeTiming::Earlier,
                 ApplyGoal::Rollback | ApplyGoal::Revert,
             ) => {
-                self.state.left_unchanged();
+                self.state.record_target_unchanged();
                 self.save().await
             }
         }
@@ -210,7 +212,7 @@ impl<A: Actuator> TargetWorker<A> {
         self.report(TargetReadResult::Served, self.changed_at);
         let account = ReceiptDetails { outcome, before, after, at: self.changed_at };
         let lost_before = self.state.lost_receipts();
-        let receipt = self.state.conclude(plan, progress, account, &self.context.key).clone();
+        let receipt = self.state.record_outcome(plan, progress, account, &self.context.key).clone();
         self.save().await?;
         self.save_envelope("receipt.json", &receipt)?;
         let lost = self.state.lost_receipts();

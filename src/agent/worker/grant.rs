@@ -34,7 +34,7 @@ pub(super) enum WorkerPermission {
 }
 
 impl<A: Actuator> TargetWorker<A> {
-    pub(super) async fn permission(&mut self) -> Result<WorkerPermission, AgentError> {
+    pub(super) async fn check_permission(&mut self) -> Result<WorkerPermission, AgentError> {
         let shard = self.rounds.borrow().shard_of(&self.trust.target).cloned();
         let is_of_fleet = !matches!(self.grant, Grant::OneTarget { .. });
         let Some(shard) = shard else {
@@ -44,7 +44,7 @@ impl<A: Actuator> TargetWorker<A> {
             return Ok(if is_of_fleet { WorkerPermission::Exit } else { WorkerPermission::Act });
         };
         let has_digest = shard.head.as_ref().is_some_and(|head| head.document().roster.is_some());
-        if shard.head.is_some() && !shard.is_confirmed() && (is_of_fleet || has_digest) {
+        if shard.head.is_some() && !shard.is_roster_confirmed() && (is_of_fleet || has_digest) {
             return Ok(WorkerPermission::AwaitRoster);
         }
         let (entry, key) = (shard.roster.entry(&self.trust.target), self.context.key.public().id());

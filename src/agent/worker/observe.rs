@@ -58,13 +58,13 @@ impl<A: Actuator> TargetWorker<A> {
         // If the read could not start, the due time is still in the past, so enforce a minimum delay.
         self.next_routine_read
             .into_iter()
-            .for_each(|due| self.retry_by(due.max(Instant::now() + MIN_POLL_INTERVAL)));
+            .for_each(|due| self.schedule_retry(due.max(Instant::now() + MIN_POLL_INTERVAL)));
         Ok(())
     }
 
     async fn observe(&mut self, idle: IdleReason, every: Millis) -> Result<(), AgentError> {
         let in_force = self.state.plan().filter(|_| idle == IdleReason::UpToDate);
-        let in_force = in_force.and_then(|mark| Some((mark.plan.clone(), mark.resting_state()?)));
+        let in_force = in_force.and_then(|mark| Some((mark.plan.clone(), mark.expected_idle_state()?)));
         let Some(probe) = self.probe_plan().or_else(|| Some(in_force.as_ref()?.0.document().clone())) else {
             self.next_routine_read = None;
             return Ok(());
@@ -146,7 +146,7 @@ impl<A: Actuator> TargetWorker<A> {
 
     fn build_probe_plan(&self, limits: Limits, state: DesiredState) -> Plan {
         let (committee, never) = (self.trust.roots.newest().committee(), UnixMillis::ZERO);
-        let value = DecimalValue::exactly(Quantity::ZERO, "").expect("zero has few digits");
+        let value = DecimalValue::from_quantity_exact(Quantity::ZERO, "").expect("zero has few digits");
         Plan {
             v: 1,
             cluster: committee.cluster(),

@@ -31,7 +31,7 @@ impl<A: Actuator> TargetWorker<A> {
     /// Sends the receipts in the outbox, oldest first, until it is empty or too few replicas accept one.
     pub(super) async fn send_receipts(&mut self) -> Result<(), AgentError> {
         if let Some(until) = self.receipt_backoff.until.filter(|until| *until > Instant::now()) {
-            self.retry_by(until);
+            self.schedule_retry(until);
             return Ok(());
         }
         while let Some(receipt) = self.state.outbox().first() {
@@ -49,7 +49,7 @@ impl<A: Actuator> TargetWorker<A> {
                 } else {
                     Instant::now() + MIN_POLL_INTERVAL
                 };
-                self.retry_by(at);
+                self.schedule_retry(at);
                 let error = round.faults.into_iter().next().map_or_else(String::new, |(_, fault)| fault.why);
                 if !std::mem::replace(&mut self.last_emitted.receipt_delayed, true) {
                     self.emit(AgentEvent::ReceiptDelayed { replicas, needed, error }).await?;
@@ -57,7 +57,7 @@ impl<A: Actuator> TargetWorker<A> {
                 return Ok(());
             }
             (self.last_emitted.receipt_delayed, self.receipt_backoff) = (false, Backoff::default());
-            self.state.receipt_accepted();
+            self.state.remove_accepted_receipt();
             self.save().await?;
             self.emit(AgentEvent::ReceiptSent { replicas }).await?;
         }

@@ -86,23 +86,23 @@ fn interval(low: i64, median: i64, high: i64) -> Interval {
     }
 }
 
-fn exactly(value: i64) -> IndicatorReading {
+fn exact_reading(value: i64) -> IndicatorReading {
     IndicatorReading::Fresh(interval(value, value, value))
 }
 
-fn between(low: i64, median: i64, high: i64) -> IndicatorReading {
+fn interval_reading(low: i64, median: i64, high: i64) -> IndicatorReading {
     IndicatorReading::Fresh(interval(low, median, high))
 }
 
 /// Returns a held reading, which repeats the value of an earlier window.
-fn held(value: i64, window: u64) -> IndicatorReading {
+fn held_reading(value: i64, window: u64) -> IndicatorReading {
     IndicatorReading::Held {
         value: interval(value, value, value),
         since: WindowIndex::new(window).close(WINDOW),
     }
 }
 
-fn silent(since_window: Option<u64>, learned_interval_ms: u64) -> IndicatorReading {
+fn reading_without_samples(since_window: Option<u64>, learned_interval_ms: u64) -> IndicatorReading {
     IndicatorReading::NoSamples {
         since: since_window.map(|index| WindowIndex::new(index).close(WINDOW)),
         learned_interval_ms,
@@ -111,7 +111,7 @@ fn silent(since_window: Option<u64>, learned_interval_ms: u64) -> IndicatorReadi
 
 /// Runs one policy over consecutive windows. Returns the symptom in each window, if any, and the time at
 /// which it started.
-fn findings(
+fn run_policy(
     condition: Condition,
     steps: &[(Finality, IndicatorReading)],
 ) -> Vec<Option<(Symptom, UnixMillis)>> {
@@ -127,7 +127,7 @@ fn findings(
     seen
 }
 
-fn confirmed(readings: &[IndicatorReading]) -> Vec<(Finality, IndicatorReading)> {
+fn as_confirmed_windows(readings: &[IndicatorReading]) -> Vec<(Finality, IndicatorReading)> {
     readings.iter().map(|reading| (Finality::Confirmed, *reading)).collect()
 }
 
@@ -145,17 +145,17 @@ fn assert_findings(rows: Vec<ThresholdCase>) {
             .into_iter()
             .map(|step| step.map(|(symptom, window)| (symptom, agreed_time(window))))
             .collect();
-        assert_eq!(findings(condition, &confirmed(&readings)), expected, "{what}");
+        assert_eq!(run_policy(condition, &as_confirmed_windows(&readings)), expected, "{what}");
     }
 }
 
 #[test]
-fn a_threshold_symptom_starts_at_enter_and_ends_at_leave() {
+fn a_symptom_starts_at_the_enter_threshold_and_ends_at_the_leave_threshold() {
     assert_findings(vec![
         (
             "the symptom starts at `enter`, stays active between the bounds and ends at `leave`",
             threshold(ThresholdSide::Above, 20, 5, 0),
-            [19, 20, 6, 5, 19, 21].map(exactly).to_vec(),
+            [19, 20, 6, 5, 19, 21].map(exact_reading).to_vec(),
             vec![
                 None,
                 symptom_since(Symptom::Threshold, 101),
@@ -168,7 +168,7 @@ fn a_threshold_symptom_starts_at_enter_and_ends_at_leave() {
         (
             "below works the other way round",
             threshold(ThresholdSide::Below, 5, 20, 0),
-            [6, 5, 19, 20, 6].map(exactly).to_vec(),
+            [6, 5, 19, 20, 6].map(exact_reading).to_vec(),
             vec![
                 None,
                 symptom_since(Symptom::Threshold, 101),
@@ -180,37 +180,42 @@ fn a_threshold_symptom_starts_at_enter_and_ends_at_leave() {
         (
             "without hysteresis a value at the threshold keeps the symptom active",
             threshold(ThresholdSide::Above, 20, 20, 0),
-            [20, 20, 19].map(exactly).to_vec(),
+            [20, 20, 19].map(exact_reading).to_vec(),
             vec![symptom_since(Symptom::Threshold, 100), symptom_since(Symptom::Threshold, 100), None],
         ),
         (
             "the hold time runs from the close of the first window",
             threshold(ThresholdSide::Above, 20, 5, 20),
-            [25, 25, 25, 25].map(exactly).to_vec(),
+            [25, 25, 25, 25].map(exact_reading).to_vec(),
             vec![None, None, symptom_since(Symptom::Threshold, 100), symptom_since(Symptom::Threshold, 100)],
         ),
         (
             "an interruption restarts the hold time",
             threshold(ThresholdSide::Above, 20, 5, 20),
-            [25, 25, 4, 25, 25, 25].map(exactly).to_vec(),
+            [25, 25, 4, 25, 25, 25].map(exact_reading).to_vec(),
             vec![None, None, None, None, None, symptom_since(Symptom::Threshold, 103)],
         ),
     ]);
 }
 
 #[test]
-fn an_interval_across_a_bound_is_disputed() {
+fn an_interval_that_straddles_the_threshold_is_reported_as_disputed() {
     assert_findings(vec![
         (
             "an interval across the threshold is disputed regardless of its median",
             threshold(ThresholdSide::Above, 20, 5, 0),
-            vec![between(19, 19, 21), between(19, 20, 20), exactly(4)],
+            vec![interval_reading(19, 19, 21), interval_reading(19, 20, 20), exact_reading(4)],
             vec![symptom_since(Symptom::Disputed, 100), symptom_since(Symptom::Disputed, 101), None],
         ),
         (
             "an interval across `leave` is disputed and does not end the symptom",
             threshold(ThresholdSide::Above, 20, 5, 0),
-            vec![exactly(30), between(4, 10, 30), between(4, 5, 30), exactly(10)],
+            vec![
+                exact_reading(30),
+                interval_reading(4, 10, 30),
+                interval_reading(4, 5, 30),
+                exact_reading(10),
+            ],
             vec![
                 symptom_since(Symptom::Threshold, 100),
                 symptom_since(Symptom::Disputed, 100),
@@ -221,13 +226,13 @@ fn an_interval_across_a_bound_is_disputed() {
         (
             "an interval that is past the threshold as a whole is not a dispute",
             threshold(ThresholdSide::Above, 20, 5, 0),
-            vec![between(20, 30, 400)],
+            vec![interval_reading(20, 30, 400)],
             vec![symptom_since(Symptom::Threshold, 100)],
         ),
         (
             "nothing is disputed before its hold time has passed",
             threshold(ThresholdSide::Above, 20, 5, 10),
-            vec![between(3, 3, 90), between(3, 3, 90)],
+            vec![interval_reading(3, 3, 90), interval_reading(3, 3, 90)],
             vec![None, None],
         ),
     ]);
@@ -239,7 +244,13 @@ fn a_threshold_symptom_stays_active_on_held_values_and_ends_without_samples() {
         (
             "silence ends a symptom",
             threshold(ThresholdSide::Above, 20, 5, 10),
-            vec![exactly(25), exactly(25), silent(Some(101), 10_000), exactly(25), exactly(25)],
+            vec![
+                exact_reading(25),
+                exact_reading(25),
+                reading_without_samples(Some(101), 10_000),
+                exact_reading(25),
+                exact_reading(25),
+            ],
             vec![
                 None,
                 symptom_since(Symptom::Threshold, 100),
@@ -251,7 +262,13 @@ fn a_threshold_symptom_stays_active_on_held_values_and_ends_without_samples() {
         (
             "a held value is not a new measurement, but keeps the symptom active",
             threshold(ThresholdSide::Above, 20, 5, 10),
-            vec![exactly(25), held(25, 100), held(25, 100), exactly(25), held(25, 103)],
+            vec![
+                exact_reading(25),
+                held_reading(25, 100),
+                held_reading(25, 100),
+                exact_reading(25),
+                held_reading(25, 103),
+            ],
             vec![
                 None,
                 None,
@@ -263,13 +280,19 @@ fn a_threshold_symptom_stays_active_on_held_values_and_ends_without_samples() {
         (
             "a single outlying reading gives no finding, however long it is held",
             threshold(ThresholdSide::Below, 5, 20, 10),
-            vec![exactly(500), exactly(0), held(0, 101), held(0, 101), exactly(500)],
+            vec![
+                exact_reading(500),
+                exact_reading(0),
+                held_reading(0, 101),
+                held_reading(0, 101),
+                exact_reading(500),
+            ],
             vec![None; 5],
         ),
         (
             "a series that was never seen gives no finding",
             threshold(ThresholdSide::Below, 5, 20, 0),
-            vec![silent(None, 0)],
+            vec![reading_without_samples(None, 0)],
             vec![None],
         ),
     ]);
@@ -278,14 +301,14 @@ fn a_threshold_symptom_stays_active_on_held_values_and_ends_without_samples() {
 #[test]
 fn unknown_readings_are_unconfirmed_and_restart_a_running_hold_time() {
     use Finality::{Confirmed, Unconfirmed};
-    let past = exactly(25);
+    let past = exact_reading(25);
     let steps = [
         (Confirmed, past),
         (Confirmed, IndicatorReading::Unknown),
         (Confirmed, past),
         (Confirmed, past),
         (Unconfirmed, past),
-        (Unconfirmed, exactly(4)),
+        (Unconfirmed, exact_reading(4)),
         (Confirmed, IndicatorReading::Unknown),
         (Confirmed, past),
     ];
@@ -299,14 +322,14 @@ fn unknown_readings_are_unconfirmed_and_restart_a_running_hold_time() {
         Some((Symptom::Unconfirmed, agreed_time(106))),
         Some((Symptom::Threshold, agreed_time(102))),
     ];
-    assert_eq!(findings(threshold(ThresholdSide::Above, 20, 5, 10), &steps), expected);
+    assert_eq!(run_policy(threshold(ThresholdSide::Above, 20, 5, 10), &steps), expected);
 }
 
 #[test]
 fn a_gap_is_one_finding_and_restarts_a_running_hold_time() {
     let mut analyzer = Analyzer::new(&genesis(&[threshold(ThresholdSide::Above, 20, 5, 20)]));
     let advance = |analyzer: &mut Analyzer, index| {
-        let window = closed_window(index, Finality::Confirmed, vec![exactly(25)]);
+        let window = closed_window(index, Finality::Confirmed, vec![exact_reading(25)]);
         analyzer.advance(&window, agreed_time(index)).len()
     };
     assert_eq!(advance(&mut analyzer, 100), 0);
@@ -323,29 +346,37 @@ fn silence_is_absence_after_the_allowed_number_of_learned_intervals() {
     // Each row has the last window with samples, the learned interval, and the expected finding in
     // window 100.
     let rows = [
-        ("one empty window of 10 s is shorter than 1.5 intervals", silent(Some(99), 10_000), None),
+        (
+            "one empty window of 10 s is shorter than 1.5 intervals",
+            reading_without_samples(Some(99), 10_000),
+            None,
+        ),
         (
             "two empty windows are longer than 1.5 intervals",
-            silent(Some(98), 10_000),
+            reading_without_samples(Some(98), 10_000),
             Some((Symptom::Absence, since(98))),
         ),
-        ("a series with a 60 s interval may be silent for 80 s", silent(Some(92), 60_000), None),
+        (
+            "a series with a 60 s interval may be silent for 80 s",
+            reading_without_samples(Some(92), 60_000),
+            None,
+        ),
         (
             "a series with a 60 s interval is absent after 90 s",
-            silent(Some(91), 60_000),
+            reading_without_samples(Some(91), 60_000),
             Some((Symptom::Absence, since(91))),
         ),
-        ("a series that was never seen is not absent", silent(None, 10_000), None),
-        ("without a learned interval nothing is absent", silent(Some(1), 0), None),
+        ("a series that was never seen is not absent", reading_without_samples(None, 10_000), None),
+        ("without a learned interval nothing is absent", reading_without_samples(Some(1), 0), None),
         (
             "a held value is not absent",
             IndicatorReading::Held { value: interval(1, 1, 1), since: since(98) },
             None,
         ),
-        ("zero is a value", exactly(0), None),
+        ("zero is a value", exact_reading(0), None),
     ];
     for (what, reading, expected) in rows {
-        assert_eq!(findings(condition.clone(), &confirmed(&[reading])), [expected], "{what}");
+        assert_eq!(run_policy(condition.clone(), &as_confirmed_windows(&[reading])), [expected], "{what}");
     }
 }
 
@@ -354,13 +385,38 @@ fn an_absence_keeps_its_start_time_until_a_value_arrives() {
     let mut analyzer = Analyzer::new(&genesis(&[Condition::Absence { after_milli_intervals: 1500 }]));
     let since = Some(WindowIndex::new(98).close(WINDOW));
     let steps = [
-        ("two windows are long enough", Finality::Confirmed, silent(Some(98), 10_000), since),
+        (
+            "two windows are long enough",
+            Finality::Confirmed,
+            reading_without_samples(Some(98), 10_000),
+            since,
+        ),
         ("the reading is unknown", Finality::Confirmed, IndicatorReading::Unknown, None),
-        ("the window is unconfirmed", Finality::Unconfirmed, silent(Some(99), 10_000), since),
-        ("the series may have recovered unobserved", Finality::Confirmed, silent(Some(102), 10_000), None),
-        ("the same absence is confirmed again", Finality::Confirmed, silent(Some(102), 10_000), since),
-        ("a value ends the absence", Finality::Confirmed, exactly(1), None),
-        ("the new silence is still short", Finality::Confirmed, silent(Some(105), 10_000), None),
+        (
+            "the window is unconfirmed",
+            Finality::Unconfirmed,
+            reading_without_samples(Some(99), 10_000),
+            since,
+        ),
+        (
+            "the series may have recovered unobserved",
+            Finality::Confirmed,
+            reading_without_samples(Some(102), 10_000),
+            None,
+        ),
+        (
+            "the same absence is confirmed again",
+            Finality::Confirmed,
+            reading_without_samples(Some(102), 10_000),
+            since,
+        ),
+        ("a value ends the absence", Finality::Confirmed, exact_reading(1), None),
+        (
+            "the new silence is still short",
+            Finality::Confirmed,
+            reading_without_samples(Some(105), 10_000),
+            None,
+        ),
     ];
     for ((what, finality, reading, expected), index) in steps.into_iter().zip(100..) {
         let found = analyzer.advance(&closed_window(index, finality, vec![reading]), agreed_time(index));
@@ -372,8 +428,10 @@ fn an_absence_keeps_its_start_time_until_a_value_arrives() {
 #[test]
 fn an_absence_finding_includes_the_allowed_silence() {
     let mut analyzer = Analyzer::new(&genesis(&[Condition::Absence { after_milli_intervals: 1500 }]));
-    let found = analyzer
-        .advance(&closed_window(100, Finality::Confirmed, vec![silent(Some(90), 10_000)]), agreed_time(100));
+    let found = analyzer.advance(
+        &closed_window(100, Finality::Confirmed, vec![reading_without_samples(Some(90), 10_000)]),
+        agreed_time(100),
+    );
     let against: Vec<_> = found.iter().map(|finding| (finding.observed, finding.against)).collect();
     assert_eq!(against, [(None, Some(Quantity::from_i64(15)))]);
 }
@@ -387,20 +445,20 @@ fn only_the_newest_finding_of_fresh_events_is_remembered() {
     let held = IndicatorReading::Held { value: interval(2, 2, 2), since: agreed_time(103) };
     let unconfirmed = Finality::Unconfirmed;
     let steps = [
-        ("nothing yet", Finality::Confirmed, exactly(0), None),
-        ("events", Finality::Confirmed, exactly(3), Some(101)),
-        ("no further events", Finality::Confirmed, exactly(0), Some(101)),
-        ("newer events", Finality::Confirmed, exactly(2), Some(103)),
+        ("nothing yet", Finality::Confirmed, exact_reading(0), None),
+        ("events", Finality::Confirmed, exact_reading(3), Some(101)),
+        ("no further events", Finality::Confirmed, exact_reading(0), Some(101)),
+        ("newer events", Finality::Confirmed, exact_reading(2), Some(103)),
         ("a held value", Finality::Confirmed, held, Some(103)),
-        ("a disputed count", Finality::Confirmed, between(0, 1, 1), Some(103)),
-        ("events in an unconfirmed window", unconfirmed, exactly(5), Some(103)),
+        ("a disputed count", Finality::Confirmed, interval_reading(0, 1, 1), Some(103)),
+        ("events in an unconfirmed window", unconfirmed, exact_reading(5), Some(103)),
         ("an unknown reading", Finality::Confirmed, IndicatorReading::Unknown, Some(103)),
-        ("silence", Finality::Confirmed, silent(Some(103), 10_000), Some(103)),
+        ("silence", Finality::Confirmed, reading_without_samples(Some(103), 10_000), Some(103)),
     ];
     for ((what, finality, reading, expected), index) in steps.into_iter().zip(100..) {
         let _ = analyzer.advance(&closed_window(index, finality, vec![reading, reading]), agreed_time(index));
         let remembered: Vec<_> = analyzer
-            .remembered()
+            .remembered_findings()
             .map(|finding| (finding.policy.clone(), finding.symptom, finding.window.index()))
             .collect();
         let expected = expected.map(|window| (Some("p1".to_owned()), Symptom::Threshold, window));
@@ -416,7 +474,7 @@ fn the_state_round_trips_through_its_encoding() {
     let conditions =
         [threshold(ThresholdSide::Above, 20, 5, 30), Condition::Absence { after_milli_intervals: 1500 }];
     let mut analyzer = Analyzer::new(&genesis(&conditions));
-    let window = closed_window(100, Finality::Confirmed, vec![exactly(25), exactly(1)]);
+    let window = closed_window(100, Finality::Confirmed, vec![exact_reading(25), exact_reading(1)]);
     let before = Digest::of_value(&analyzer);
     let _ = analyzer.advance(&window, agreed_time(100));
     assert_ne!(before, Digest::of_value(&analyzer), "a pending symptom is part of the state");
@@ -457,7 +515,7 @@ fn any_condition() -> impl Strategy<Value = Condition> {
 
 proptest! {
     #[test]
-    fn threshold_findings_need_a_confirmed_window_and_an_interval_entirely_past_leave(
+    fn threshold_findings_need_a_confirmed_window_and_an_interval_past_the_leave_threshold(
         condition in any_condition(),
         steps in proptest::collection::vec((any::<bool>(), any_reading(), any::<u64>()), 1..30),
     ) {
@@ -493,16 +551,16 @@ proptest! {
         let mut genesis = genesis(&[threshold(ThresholdSide::Above, 3, 1, 5), Condition::Absence { after_milli_intervals: u32::MAX }]);
         genesis.parameters.window = Millis::new(length);
         let mut analyzer = Analyzer::new(&genesis);
-        let mut findings = analyzer.advance(&closed_at(window, vec![reading, reading]), UnixMillis::new(now));
+        let mut findings = analyzer.advance(&closed_window_at(window, vec![reading, reading]), UnixMillis::new(now));
         findings.push(analyzer.pass_gap(WindowIndex::new(window), UnixMillis::new(now)));
-        findings.extend(analyzer.advance(&closed_at(window, vec![reading]), UnixMillis::new(now)));
+        findings.extend(analyzer.advance(&closed_window_at(window, vec![reading]), UnixMillis::new(now)));
         for finding in findings {
             prop_assert_eq!(finding.window, WindowIndex::new(window));
         }
     }
 }
 
-fn closed_at(window: u64, readings: Vec<IndicatorReading>) -> MergedWindow {
+fn closed_window_at(window: u64, readings: Vec<IndicatorReading>) -> MergedWindow {
     MergedWindow {
         window: WindowIndex::new(window),
         closed_at: UnixMillis::ZERO,
@@ -536,7 +594,7 @@ fn a_conservation_imbalance_is_reported_under_its_policy_and_reset_by_missed_win
             };
             (key, BTreeMap::from([(statistic, interval(value, value, value))]))
         });
-        MergedWindow { series: series.into(), ..closed_window(index, finality, vec![exactly(inflow)]) }
+        MergedWindow { series: series.into(), ..closed_window(index, finality, vec![exact_reading(inflow)]) }
     };
     let mut analyzer = Analyzer::new(&genesis);
     let (yes, no) = (Finality::Confirmed, Finality::Unconfirmed);
@@ -557,7 +615,7 @@ fn a_conservation_imbalance_is_reported_under_its_policy_and_reset_by_missed_win
     assert_eq!(analyzer.advance(&window(106, yes, 4, 7), agreed_time(106)).len(), 1);
     drop(analyzer.pass_gap(WindowIndex::new(107), agreed_time(107)));
     assert_eq!(analyzer.advance(&window(108, yes, 0, 7), agreed_time(108)), []);
-    assert_eq!(analyzer.remembered().count(), 0, "an imbalance is not remembered as an event");
+    assert_eq!(analyzer.remembered_findings().count(), 0, "an imbalance is not remembered as an event");
     let bytes = borsh::to_vec(&analyzer).expect("writing to memory does not fail");
     assert_eq!(borsh::from_slice::<Analyzer>(&bytes).ok(), Some(analyzer));
 }

@@ -45,26 +45,27 @@ fn window_context(window: u64) -> WindowContext {
     }
 }
 
-fn exactly(value: i64) -> IndicatorReading {
-    between(value, value, value)
+fn exact_reading(value: i64) -> IndicatorReading {
+    interval_reading(value, value, value)
 }
 
-fn between(low: i64, median: i64, high: i64) -> IndicatorReading {
+fn interval_reading(low: i64, median: i64, high: i64) -> IndicatorReading {
     let [low, median, high] = [low, median, high].map(Quantity::from_i64);
     IndicatorReading::Fresh(Interval { low, median, high })
 }
 
 /// Returns readings for a window in which six jobs of 3 s each finished.
 fn workload(backlog: IndicatorReading) -> WorkloadReadings {
-    WorkloadReadings { work: exactly(18), completions: exactly(6), backlog }
+    WorkloadReadings { work: exact_reading(18), completions: exact_reading(6), backlog }
 }
 
 /// Returns a detector that has processed window 0, so that it can compute a rate in window 1.
 fn primed_detector(model: &Model) -> CapacityDetector {
     let mut capacity = CapacityDetector::new(model);
-    let side = WorkloadReadings { work: exactly(0), completions: exactly(0), backlog: exactly(0) };
+    let side =
+        WorkloadReadings { work: exact_reading(0), completions: exact_reading(0), backlog: exact_reading(0) };
     assert_eq!(
-        recommend(&mut capacity, 0, exactly(20), side),
+        recommend(&mut capacity, 0, exact_reading(20), side),
         None,
         "the period over which the first jobs arrived is unknown"
     );
@@ -86,35 +87,45 @@ fn recommend(
 fn the_recommendation_covers_the_load_at_target_utilization_plus_the_backlog() {
     // Two jobs per second of 3 s each keep six slots busy, which is twelve slots at 50% utilization.
     let mut capacity = primed_detector(&model());
-    assert_eq!(recommend(&mut capacity, 1, exactly(20), workload(exactly(0))), Some([12, 12, 12]));
+    assert_eq!(
+        recommend(&mut capacity, 1, exact_reading(20), workload(exact_reading(0))),
+        Some([12, 12, 12])
+    );
     // Draining forty jobs of 3 s each within 20 s takes six more slots.
-    assert_eq!(recommend(&mut capacity, 2, exactly(20), workload(exactly(40))), Some([18, 18, 18]));
+    assert_eq!(
+        recommend(&mut capacity, 2, exact_reading(20), workload(exact_reading(40))),
+        Some([18, 18, 18])
+    );
     // A fraction of a slot is rounded up.
     let mut capacity = primed_detector(&model());
-    assert_eq!(recommend(&mut capacity, 1, exactly(20), workload(exactly(1))), Some([13, 13, 13]));
+    assert_eq!(
+        recommend(&mut capacity, 1, exact_reading(20), workload(exact_reading(1))),
+        Some([13, 13, 13])
+    );
 }
 
 #[test]
 fn the_bounds_of_the_readings_determine_the_bounds_of_the_recommendation() {
     let mut capacity = primed_detector(&model());
     let side = WorkloadReadings {
-        work: between(12, 18, 24),
-        completions: between(4, 6, 8),
-        backlog: between(0, 20, 40),
+        work: interval_reading(12, 18, 24),
+        completions: interval_reading(4, 6, 8),
+        backlog: interval_reading(0, 20, 40),
     };
     // Jobs take 12/8 to 24/4 s, and 1 to 3 arrive per second.
-    assert_eq!(recommend(&mut capacity, 1, between(10, 20, 30), side), Some([3, 15, 48]));
+    assert_eq!(recommend(&mut capacity, 1, interval_reading(10, 20, 30), side), Some([3, 15, 48]));
 }
 
 #[test]
 fn a_partial_count_can_add_slots_but_never_removes_them() {
     let mut capacity = primed_detector(&model());
-    let at_least_ten = IndicatorReading::Fresh(Interval::point(Quantity::from_i64(10)).or_more());
+    let at_least_ten = IndicatorReading::Fresh(Interval::point(Quantity::from_i64(10)).without_upper_bound());
     let [low, _, high] =
-        recommend(&mut capacity, 1, at_least_ten, workload(exactly(0))).expect("a bound is known");
+        recommend(&mut capacity, 1, at_least_ten, workload(exact_reading(0))).expect("a bound is known");
     assert_eq!(low, 6);
     assert!(high >= 1_000, "any number of jobs may be missing: {high}");
-    let later = (2..6).map(|window| recommend(&mut capacity, window, exactly(10), workload(exactly(0))));
+    let later =
+        (2..6).map(|window| recommend(&mut capacity, window, exact_reading(10), workload(exact_reading(0))));
     assert_eq!(
         later.last(),
         Some(Some([6, 6, 6])),
@@ -125,21 +136,30 @@ fn a_partial_count_can_add_slots_but_never_removes_them() {
 #[test]
 fn a_partial_count_removes_the_upper_bound_even_if_its_window_recommends_nothing() {
     let mut capacity = primed_detector(&model());
-    let idle = WorkloadReadings { work: exactly(0), completions: exactly(0), backlog: exactly(0) };
-    let at_least_one = IndicatorReading::Fresh(Interval::point(Quantity::ONE).or_more());
-    assert_eq!(recommend(&mut capacity, 1, exactly(0), idle), None, "no job has finished");
+    let idle =
+        WorkloadReadings { work: exact_reading(0), completions: exact_reading(0), backlog: exact_reading(0) };
+    let at_least_one = IndicatorReading::Fresh(Interval::point(Quantity::ONE).without_upper_bound());
+    assert_eq!(recommend(&mut capacity, 1, exact_reading(0), idle), None, "no job has finished");
     assert!(capacity.not_ready_reason().is_some());
     assert_eq!(recommend(&mut capacity, 2, at_least_one, idle), None);
-    assert_eq!(recommend(&mut capacity, 3, exactly(10), workload(exactly(0))), Some([12, 12, 1_000_000]));
+    assert_eq!(
+        recommend(&mut capacity, 3, exact_reading(10), workload(exact_reading(0))),
+        Some([12, 12, 1_000_000])
+    );
     assert_eq!(capacity.not_ready_reason(), None);
 }
 
 #[test]
 fn the_first_jobs_after_an_exporter_was_down_are_not_spread_over_its_outage() {
     let mut capacity = primed_detector(&model());
-    assert_eq!(recommend(&mut capacity, 1, exactly(20), workload(exactly(0))), Some([12, 12, 12]));
-    let silent =
-        IndicatorReading::NoSamples { since: Some(window_context(1).close()), learned_interval_ms: 10_000 };
+    assert_eq!(
+        recommend(&mut capacity, 1, exact_reading(20), workload(exact_reading(0))),
+        Some([12, 12, 12])
+    );
+    let silent = IndicatorReading::NoSamples {
+        since: Some(window_context(1).window_end()),
+        learned_interval_ms: 10_000,
+    };
     assert_eq!(
         recommend(
             &mut capacity,
@@ -149,44 +169,61 @@ fn the_first_jobs_after_an_exporter_was_down_are_not_spread_over_its_outage() {
         ),
         None
     );
-    assert_eq!(recommend(&mut capacity, 21, exactly(20), workload(exactly(0))), Some([12, 12, 1_000_000]));
+    assert_eq!(
+        recommend(&mut capacity, 21, exact_reading(20), workload(exact_reading(0))),
+        Some([12, 12, 1_000_000])
+    );
 }
 
 #[test]
 fn a_rate_from_before_a_gap_adds_no_slots_while_the_engine_is_idle() {
     let mut capacity = primed_detector(&Model { smooth: Millis::from_secs(120), ..model() });
-    assert_eq!(recommend(&mut capacity, 1, exactly(20), workload(exactly(0))), Some([12, 12, 12]));
+    assert_eq!(
+        recommend(&mut capacity, 1, exact_reading(20), workload(exact_reading(0))),
+        Some([12, 12, 12])
+    );
     capacity.handle_gap();
-    assert_eq!(recommend(&mut capacity, 20, exactly(0), workload(exactly(0))), Some([0, 12, 1_000_000]));
-    assert_eq!(recommend(&mut capacity, 21, exactly(0), workload(exactly(0))).map(|[low, ..]| low), Some(0));
+    assert_eq!(
+        recommend(&mut capacity, 20, exact_reading(0), workload(exact_reading(0))),
+        Some([0, 12, 1_000_000])
+    );
+    assert_eq!(
+        recommend(&mut capacity, 21, exact_reading(0), workload(exact_reading(0))).map(|[low, ..]| low),
+        Some(0)
+    );
 }
 
 #[test]
 fn the_highest_recent_recommendation_is_kept_only_as_the_upper_bound() {
     let mut capacity = primed_detector(&model());
-    assert_eq!(recommend(&mut capacity, 1, exactly(20), workload(exactly(0))), Some([12, 12, 12]));
-    assert_eq!(recommend(&mut capacity, 2, exactly(10), workload(exactly(0))), Some([6, 6, 12]));
-    assert_eq!(recommend(&mut capacity, 3, exactly(10), workload(exactly(0))), Some([6, 6, 12]));
-    assert_eq!(recommend(&mut capacity, 4, exactly(10), workload(exactly(0))), Some([6, 6, 6]));
+    assert_eq!(
+        recommend(&mut capacity, 1, exact_reading(20), workload(exact_reading(0))),
+        Some([12, 12, 12])
+    );
+    assert_eq!(recommend(&mut capacity, 2, exact_reading(10), workload(exact_reading(0))), Some([6, 6, 12]));
+    assert_eq!(recommend(&mut capacity, 3, exact_reading(10), workload(exact_reading(0))), Some([6, 6, 12]));
+    assert_eq!(recommend(&mut capacity, 4, exact_reading(10), workload(exact_reading(0))), Some([6, 6, 6]));
 }
 
 #[test]
 fn the_forecast_never_lowers_the_recommendation() {
     let mut capacity = primed_detector(&model());
     for (window, arrivals) in (1..).zip([10, 20, 30]) {
-        recommend(&mut capacity, window, exactly(arrivals), workload(exactly(0)));
+        recommend(&mut capacity, window, exact_reading(arrivals), workload(exact_reading(0)));
     }
-    let rising =
-        recommend(&mut capacity, 4, exactly(40), workload(exactly(0))).expect("all inputs are known");
+    let rising = recommend(&mut capacity, 4, exact_reading(40), workload(exact_reading(0)))
+        .expect("all inputs are known");
     assert!(rising[0] > 24, "four jobs per second need 24 slots, and the forecast adds more: {rising:?}");
     assert_eq!(rising[0], rising[1], "the same forecast applies to all bounds");
-    let leap = recommend(&mut capacity, 5, exactly(400), workload(exactly(0))).expect("all inputs are known");
+    let leap = recommend(&mut capacity, 5, exact_reading(400), workload(exact_reading(0)))
+        .expect("all inputs are known");
     assert_eq!(leap[0], 480, "forty jobs per second need 240 slots, and the forecast at most doubles that");
     let mut falling = primed_detector(&model());
     for (window, arrivals) in (1..).zip([40, 30, 20]) {
-        recommend(&mut falling, window, exactly(arrivals), workload(exactly(0)));
+        recommend(&mut falling, window, exact_reading(arrivals), workload(exact_reading(0)));
     }
-    let now = recommend(&mut falling, 4, exactly(10), workload(exactly(0))).expect("all inputs are known");
+    let now = recommend(&mut falling, 4, exact_reading(10), workload(exact_reading(0)))
+        .expect("all inputs are known");
     assert_eq!(now[..2], [6, 6], "one job per second needs six slots, however fast the rate fell");
 }
 
@@ -194,12 +231,18 @@ fn the_forecast_never_lowers_the_recommendation() {
 fn the_rate_is_measured_over_the_time_since_the_last_samples() {
     let mut capacity = primed_detector(&model());
     let none = IndicatorReading::NoSamples { since: None, learned_interval_ms: 60_000 };
-    assert_eq!(recommend(&mut capacity, 1, exactly(20), workload(exactly(0))), Some([12, 12, 12]));
+    assert_eq!(
+        recommend(&mut capacity, 1, exact_reading(20), workload(exact_reading(0))),
+        Some([12, 12, 12])
+    );
     for window in 2..7 {
-        assert_eq!(recommend(&mut capacity, window, none, workload(exactly(0))), None);
+        assert_eq!(recommend(&mut capacity, window, none, workload(exact_reading(0))), None);
     }
     // An engine that exports once a minute reports a whole minute of jobs at once.
-    assert_eq!(recommend(&mut capacity, 7, exactly(120), workload(exactly(0))), Some([12, 12, 12]));
+    assert_eq!(
+        recommend(&mut capacity, 7, exact_reading(120), workload(exact_reading(0))),
+        Some([12, 12, 12])
+    );
 }
 
 #[test]
@@ -214,13 +257,13 @@ fn waiting_jobs_need_at_least_one_slot_while_the_job_duration_is_unknown() {
     };
     let unknown = |backlog| WorkloadReadings { work: silent, completions: silent, backlog };
     for (what, arrivals, backlog, expected) in [
-        ("jobs arrive and wait", exactly(20), exactly(50), some),
-        ("jobs have been waiting since before the engine started", never, exactly(50), some),
-        ("no job is waiting", exactly(20), exactly(0), None),
-        ("some reports show no waiting job", exactly(20), between(0, 50, 50), None),
-        ("the backlog is unknown", exactly(20), IndicatorReading::Unknown, None),
-        ("the arrivals series went silent, which a fallback handles", silent, exactly(50), None),
-        ("between two exports", held, exactly(50), None),
+        ("jobs arrive and wait", exact_reading(20), exact_reading(50), some),
+        ("jobs have been waiting since before the engine started", never, exact_reading(50), some),
+        ("no job is waiting", exact_reading(20), exact_reading(0), None),
+        ("some reports show no waiting job", exact_reading(20), interval_reading(0, 50, 50), None),
+        ("the backlog is unknown", exact_reading(20), IndicatorReading::Unknown, None),
+        ("the arrivals series went silent, which a fallback handles", silent, exact_reading(50), None),
+        ("between two exports", held, exact_reading(50), None),
     ] {
         assert_eq!(
             recommend(&mut CapacityDetector::new(&model()), 1, arrivals, unknown(backlog)),
@@ -229,22 +272,24 @@ fn waiting_jobs_need_at_least_one_slot_while_the_job_duration_is_unknown() {
         );
     }
     // Jobs with zero duration still need a slot.
-    let at_once = WorkloadReadings { work: exactly(0), completions: exactly(6), backlog: exactly(1) };
-    assert_eq!(recommend(&mut primed_detector(&model()), 1, exactly(20), at_once), Some([1, 1, 1]));
+    let at_once =
+        WorkloadReadings { work: exact_reading(0), completions: exact_reading(6), backlog: exact_reading(1) };
+    assert_eq!(recommend(&mut primed_detector(&model()), 1, exact_reading(20), at_once), Some([1, 1, 1]));
 }
 
 #[test]
 fn a_smoothed_rate_drops_to_zero_after_a_long_time_without_arrivals() {
     let slow = Model { smooth: Millis::from_secs(100), ..model() };
     let mut capacity = primed_detector(&slow);
-    recommend(&mut capacity, 1, exactly(20), workload(exactly(0))).expect("all inputs are known");
+    recommend(&mut capacity, 1, exact_reading(20), workload(exact_reading(0))).expect("all inputs are known");
     for window in 2..=21 {
-        let left =
-            recommend(&mut capacity, window, exactly(0), workload(exactly(0))).expect("all inputs are known");
+        let left = recommend(&mut capacity, window, exact_reading(0), workload(exact_reading(0)))
+            .expect("all inputs are known");
         assert!(left[0] > 0, "{left:?} in window {window}");
     }
     assert_eq!(
-        recommend(&mut capacity, 22, exactly(0), workload(exactly(0))).map(|slots| slots[..2].to_vec()),
+        recommend(&mut capacity, 22, exact_reading(0), workload(exact_reading(0)))
+            .map(|slots| slots[..2].to_vec()),
         Some(vec![0, 0])
     );
 }
@@ -275,7 +320,8 @@ fn learned_state_survives_a_change_of_settings_but_not_of_series() {
         let before = genesis(rules, model());
         let mut analyzer = Analyzer::new(&before);
         let look = |analyzer: &mut Analyzer, index, done| {
-            let readings = vec![exactly(20), exactly(3 * done), exactly(done), exactly(0)];
+            let readings =
+                vec![exact_reading(20), exact_reading(3 * done), exact_reading(done), exact_reading(0)];
             let moment = window_context(index);
             let window = MergedWindow {
                 window: moment.window,
@@ -305,7 +351,7 @@ fn the_largest_readings_do_not_overflow() {
     // Any larger value counts as unbounded.
     let largest = quorate_documents::finding::UNBOUNDED.minus(Quantity::from_nanos(1));
     let huge = IndicatorReading::Fresh(Interval { low: Quantity::ZERO, median: largest, high: largest });
-    let side = WorkloadReadings { work: huge, completions: exactly(1), backlog: huge };
+    let side = WorkloadReadings { work: huge, completions: exact_reading(1), backlog: huge };
     for window in 1..100 {
         let seen = recommend(&mut capacity, window, huge, side).expect("all inputs are known");
         assert_eq!(seen[1..], [1_000_000, 1_000_000]);
@@ -316,16 +362,16 @@ fn the_largest_readings_do_not_overflow() {
 fn one_long_job_needs_few_slots_and_its_duration_is_remembered_over_a_quiet_night() {
     let mut capacity = primed_detector(&model());
     let side = |hours: i64, done, depth| WorkloadReadings {
-        work: exactly(3600 * hours),
-        completions: exactly(done),
-        backlog: exactly(depth),
+        work: exact_reading(3600 * hours),
+        completions: exact_reading(done),
+        backlog: exact_reading(depth),
     };
-    recommend(&mut capacity, 1, exactly(1), side(1, 1, 0)).expect("all inputs are known");
+    recommend(&mut capacity, 1, exact_reading(1), side(1, 1, 0)).expect("all inputs are known");
     for window in 2..3_000 {
-        recommend(&mut capacity, window, exactly(0), side(0, 0, 0)).expect("all inputs are known");
+        recommend(&mut capacity, window, exact_reading(0), side(0, 0, 0)).expect("all inputs are known");
     }
-    let [least, ..] =
-        recommend(&mut capacity, 3_000, exactly(1), side(0, 0, 1)).expect("the job duration is still known");
+    let [least, ..] = recommend(&mut capacity, 3_000, exact_reading(1), side(0, 0, 1))
+        .expect("the job duration is still known");
     // The job fills one slot for an hour, which is two slots at 50% utilization. It also counts as backlog.
     assert!((3..=4).contains(&least), "{least}");
 }
@@ -335,7 +381,8 @@ fn one_long_job_needs_few_slots_and_its_duration_is_remembered_over_a_quiet_nigh
 #[test]
 fn a_first_rate_over_a_long_silence_removes_no_slots() {
     let highest = |window| {
-        recommend(&mut primed_detector(&model()), window, exactly(20), workload(exactly(0))).map(|it| it[2])
+        recommend(&mut primed_detector(&model()), window, exact_reading(20), workload(exact_reading(0)))
+            .map(|it| it[2])
     };
     assert_eq!(highest(6), Some(2));
     assert!(highest(12) > Some(1_000), "the engine may have been down for most of that time");

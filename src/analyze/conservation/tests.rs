@@ -39,12 +39,12 @@ fn detector() -> ConservationDetector {
     })
 }
 
-fn between(low: i64, high: i64) -> Interval {
+fn interval_between(low: i64, high: i64) -> Interval {
     Interval { low: number(low), median: number(low), high: number(high) }
 }
 
-fn exactly(value: i64) -> Interval {
-    between(value, value)
+fn exact_interval(value: i64) -> Interval {
+    interval_between(value, value)
 }
 
 fn key(name: &str, queue: i64) -> SeriesKey {
@@ -74,7 +74,7 @@ fn merged_window(
 }
 
 fn exact_window(inflow: i64, outflow: i64, stock: i64) -> MergedWindowSeries {
-    merged_window(Some(exactly(inflow)), Some(exactly(outflow)), Some(exactly(stock)))
+    merged_window(Some(exact_interval(inflow)), Some(exact_interval(outflow)), Some(exact_interval(stock)))
 }
 
 fn window_context(index: u64) -> WindowContext {
@@ -88,7 +88,7 @@ fn agreed_time(index: u64) -> UnixMillis {
 
 /// Runs the detector on windows from index 100 on. Returns the symptom, its start window and the shortfall
 /// for each window.
-fn findings(windows: &[MergedWindowSeries]) -> Vec<Option<(Symptom, u64, Interval)>> {
+fn run_detector(windows: &[MergedWindowSeries]) -> Vec<Option<(Symptom, u64, Interval)>> {
     let mut detector = detector();
     let steps = (100..).zip(windows);
     let look = |(index, merged): (u64, &MergedWindowSeries)| {
@@ -105,12 +105,13 @@ fn findings(windows: &[MergedWindowSeries]) -> Vec<Option<(Symptom, u64, Interva
 #[test]
 fn an_imbalance_is_reported_in_every_window_while_it_lasts() {
     let (threshold, disputed) = (Symptom::Threshold, Symptom::Disputed);
-    let missing = |symptom, since, low, high| Some((symptom, since, between(low, high)));
-    let wide = merged_window(Some(between(10, 20)), Some(exactly(0)), Some(exactly(17)));
+    let missing = |symptom, since, low, high| Some((symptom, since, interval_between(low, high)));
+    let wide =
+        merged_window(Some(interval_between(10, 20)), Some(exact_interval(0)), Some(exact_interval(17)));
     let none = merged_window(None, None, None);
-    let no_stock = merged_window(Some(exactly(9)), Some(exactly(0)), None);
+    let no_stock = merged_window(Some(exact_interval(9)), Some(exact_interval(0)), None);
     let mut two_queues = exact_window(5, 0, 12);
-    two_queues.insert(key("arrivals", 1), BTreeMap::from([(Statistic::Increase, exactly(70))]));
+    two_queues.insert(key("arrivals", 1), BTreeMap::from([(Statistic::Increase, exact_interval(70))]));
     let leak = |stock| exact_window(10, 0, stock);
     let table = [
         (
@@ -165,7 +166,7 @@ fn an_imbalance_is_reported_in_every_window_while_it_lasts() {
         ),
     ];
     for (name, windows, expected) in table {
-        assert_eq!(findings(&windows), expected, "{name}");
+        assert_eq!(run_detector(&windows), expected, "{name}");
     }
 }
 
@@ -185,16 +186,16 @@ proptest! {
     /// every combination of values must exceed the tolerance. With a disputed finding, at least one must.
     /// With no finding, none may.
     #[test]
-    fn a_finding_holds_for_every_choice_of_points_and_a_dispute_only_for_some(
+    fn an_imbalance_is_certain_if_all_values_in_the_intervals_show_it_and_disputed_if_some_do(
         windows in proptest::collection::vec(((-20_i64..20, 0_i64..4), (-20_i64..20, 0_i64..4), (-20_i64..20, 0_i64..4)), 2..6),
         choices in proptest::collection::vec(proptest::collection::vec(0.0_f64..1.0, 18), 40),
     ) {
-        let interval = |(low, width): (i64, i64)| Some(between(low, low + width));
+        let interval = |(low, width): (i64, i64)| Some(interval_between(low, low + width));
         let merged: Vec<MergedWindowSeries> = windows
             .iter()
             .map(|(inflow, outflow, stock)| merged_window(interval(*inflow), interval(*outflow), interval(*stock)))
             .collect();
-        let verdict = findings(&merged).pop().flatten().map(|(symptom, ..)| symptom);
+        let verdict = run_detector(&merged).pop().flatten().map(|(symptom, ..)| symptom);
         // Test both extremes and points between them.
         let least = |index: usize| if index.is_multiple_of(3) { 0.0 } else { 1.0 };
         let extremes = [false, true].map(|most| {

@@ -16,7 +16,7 @@ use quorate_knowledge::{log::change::MergedWindow, windows::snapshot::Finality};
 use quorate_types::{CycleNumber, Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
 const WINDOW: Millis = Millis::from_secs(10);
-const FIRST: u64 = 1_000_000;
+const FIRST_WINDOW: u64 = 1_000_000;
 
 fn series(name: &str, statistic: Statistic) -> Indicator {
     let selector = Selector { source: None, name: name.to_owned(), attributes: Attributes::new() };
@@ -67,12 +67,12 @@ fn milli(value: i64) -> Quantity {
     Quantity::from_nanos(i128::from(value) * 1_000_000)
 }
 
-fn between(low: i64, median: i64, high: i64) -> IndicatorReading {
+fn interval_reading(low: i64, median: i64, high: i64) -> IndicatorReading {
     IndicatorReading::Fresh(Interval { low: milli(low), median: milli(median), high: milli(high) })
 }
 
-fn exactly(value: i64) -> IndicatorReading {
-    between(value, value, value)
+fn exact_reading(value: i64) -> IndicatorReading {
+    interval_reading(value, value, value)
 }
 
 /// Returns a normal value, in thousandths, that is within 5 of 50.
@@ -89,7 +89,7 @@ struct AnalyzerFixture {
 impl AnalyzerFixture {
     fn new(detection: DetectorSpec, hold_secs: u64) -> Self {
         let policies = vec![policy("p".to_owned(), detection, hold_secs)];
-        Self { analyzer: Analyzer::new(&genesis(policies)), next: FIRST }
+        Self { analyzer: Analyzer::new(&genesis(policies)), next: FIRST_WINDOW }
     }
 
     fn feed_window(&mut self, finality: Finality, readings: Vec<IndicatorReading>) -> Vec<Finding> {
@@ -122,12 +122,12 @@ impl AnalyzerFixture {
     /// Feeds normal values until the detector has warmed up.
     fn warm_up(mut self) -> Self {
         for window in 0..1500 {
-            assert_eq!(self.symptom(exactly(normal_value(window))), None, "at {window}");
+            assert_eq!(self.symptom(exact_reading(normal_value(window))), None, "at {window}");
         }
         self
     }
 
-    fn bytes(&self) -> Vec<u8> {
+    fn encoded_state(&self) -> Vec<u8> {
         borsh::to_vec(&self.analyzer).expect("the state contains no NaN")
     }
 }
@@ -136,26 +136,26 @@ impl AnalyzerFixture {
 fn a_detector_reports_why_it_is_not_ready() {
     let why = |seen: &AnalyzerFixture| {
         let blocked: Vec<_> =
-            seen.analyzer.not_ready().map(|(policy, why)| format!("{policy}: {why}")).collect();
+            seen.analyzer.unready_detectors().map(|(policy, why)| format!("{policy}: {why}")).collect();
         blocked.join(", ")
     };
     let mut seen = AnalyzerFixture::new(DetectorSpec::Novelty, 0);
     assert_eq!(why(&seen), "", "the series has no samples yet");
     for _ in 0..40 {
-        assert_eq!(seen.symptom(exactly(5_000)), None);
+        assert_eq!(seen.symptom(exact_reading(5_000)), None);
     }
     assert_eq!(why(&seen), "p: the detector is warming up (40 of 170 samples)");
     for _ in 40..170 {
-        assert_eq!(seen.symptom(exactly(5_000)), None);
+        assert_eq!(seen.symptom(exact_reading(5_000)), None);
     }
     assert_eq!(
         why(&seen),
         "p: the series has never changed, so the detector cannot learn its normal variation"
     );
-    let _ = seen.symptom(exactly(5_001));
+    let _ = seen.symptom(exact_reading(5_001));
     assert_eq!(why(&seen), "");
     let mut seen = AnalyzerFixture::new(DetectorSpec::Frozen, 0);
-    assert_eq!(seen.symptom(exactly(1)).or(seen.symptom(exactly(2))), None);
+    assert_eq!(seen.symptom(exact_reading(1)).or(seen.symptom(exact_reading(2))), None);
     assert_eq!(why(&seen), "p: the detector is warming up (1 of 20 samples)");
     assert_eq!(why(&AnalyzerFixture::new(DetectorSpec::Outlier, 0).warm_up()), "");
 }
@@ -174,20 +174,21 @@ fn an_anomalous_value_is_reported_with_its_expected_value_while_it_is_held() {
         (DetectorSpec::Holt, Symptom::Outlier, 45_000..55_000),
     ] {
         let mut seen = AnalyzerFixture::new(detection, 0).warm_up();
-        let finding =
-            seen.observe(exactly(200_000), IndicatorReading::Unknown).expect("the value is far from normal");
+        let finding = seen
+            .observe(exact_reading(200_000), IndicatorReading::Unknown)
+            .expect("the value is far from normal");
         let (observed, since) = (finding.observed.expect("a value"), last_close(&seen));
         assert_eq!((finding.symptom, observed.low, observed.high), (symptom, milli(200_000), milli(200_000)));
         assert_eq!(finding.since, since);
         let expected = finding.against.expect("the finding has an expected value");
         assert!((milli(against.start)..milli(against.end)).contains(&expected), "{symptom:?} {expected}");
 
-        let learned = seen.bytes();
+        let learned = seen.encoded_state();
         let held = IndicatorReading::Held { value: observed, since };
         assert_eq!(seen.observe(held, IndicatorReading::Unknown).map(|finding| finding.since), Some(since));
         let silent = IndicatorReading::NoSamples { since: Some(since), learned_interval_ms: 10_000 };
         assert_eq!(seen.symptom(held), Some(symptom), "a held value keeps the same finding");
-        assert_eq!(seen.bytes(), learned, "a held value does not change the state");
+        assert_eq!(seen.encoded_state(), learned, "a held value does not change the state");
         assert_eq!(seen.symptom(silent), None, "{symptom:?}");
     }
 }
@@ -196,8 +197,9 @@ fn an_anomalous_value_is_reported_with_its_expected_value_while_it_is_held() {
 fn a_level_shift_is_reported_with_the_window_in_which_it_started() {
     let mut seen = AnalyzerFixture::new(DetectorSpec::LevelShift, 0).warm_up();
     let moved = WindowIndex::new(seen.next).close(WINDOW);
-    let found = (0..100)
-        .find_map(|window| seen.observe(exactly(normal_value(window) + 40_000), IndicatorReading::Unknown));
+    let found = (0..100).find_map(|window| {
+        seen.observe(exact_reading(normal_value(window) + 40_000), IndicatorReading::Unknown)
+    });
     let found = found.expect("the shifted level persists");
     assert_eq!((found.symptom, found.since), (Symptom::LevelShift, moved));
     assert!(found.against.is_some_and(|level| (milli(48_000)..milli(52_000)).contains(&level)), "{found:?}");
@@ -206,12 +208,16 @@ fn a_level_shift_is_reported_with_the_window_in_which_it_started() {
 #[test]
 fn an_interval_that_contains_normal_values_is_disputed() {
     let rows = [
-        ("the whole interval is far above normal", between(150_000, 200_000, 250_000), None),
-        ("the lower bound is normal", between(50_000, 200_000, 250_000), Some(Symptom::Disputed)),
-        ("only the upper bound is anomalous", between(50_000, 50_000, 250_000), Some(Symptom::Disputed)),
+        ("the whole interval is far above normal", interval_reading(150_000, 200_000, 250_000), None),
+        ("the lower bound is normal", interval_reading(50_000, 200_000, 250_000), Some(Symptom::Disputed)),
+        (
+            "only the upper bound is anomalous",
+            interval_reading(50_000, 50_000, 250_000),
+            Some(Symptom::Disputed),
+        ),
         (
             "normal values lie between the bounds",
-            between(-100_000, 200_000, 200_000),
+            interval_reading(-100_000, 200_000, 200_000),
             Some(Symptom::Disputed),
         ),
     ];
@@ -232,13 +238,13 @@ fn the_state_advances_on_the_median_alone() {
     let mut disturbed = AnalyzerFixture::new(DetectorSpec::Novelty, 0);
     for window in 0..400 {
         let value = normal_value(window);
-        agreed.symptom(exactly(value));
+        agreed.symptom(exact_reading(value));
         // One of four replicas reports a different value in every window.
-        disturbed.symptom(between(value - 3_000, value, value + 70_000));
+        disturbed.symptom(interval_reading(value - 3_000, value, value + 70_000));
     }
-    let (one, other) = (agreed.symptom(exactly(90_000)), disturbed.symptom(exactly(90_000)));
+    let (one, other) = (agreed.symptom(exact_reading(90_000)), disturbed.symptom(exact_reading(90_000)));
     assert_eq!((one, other), (Some(Symptom::Novelty), Some(Symptom::Novelty)));
-    assert_eq!(agreed.bytes(), disturbed.bytes());
+    assert_eq!(agreed.encoded_state(), disturbed.encoded_state());
 }
 
 #[test]
@@ -246,14 +252,17 @@ fn the_burn_rate_compares_errors_with_the_total_number_of_events() {
     let mut seen = AnalyzerFixture::new(burn_rate(), 0);
     // Two hours with an error rate of 1 in 10,000.
     for _ in 0..720 {
-        assert_eq!(seen.observe(exactly(100), exactly(1_000_000)), None);
+        assert_eq!(seen.observe(exact_reading(100), exact_reading(1_000_000)), None);
     }
-    let found = (0..360).find_map(|_| seen.observe(exactly(50_000), exactly(1_000_000)));
+    let found = (0..360).find_map(|_| seen.observe(exact_reading(50_000), exact_reading(1_000_000)));
     let found = found.expect("the error rate is fifty times the budget");
     assert_eq!((found.symptom, found.against), (Symptom::BurnRate, Some(milli(14_400))));
     assert_eq!(found.since, last_close(&seen));
     // If reports disagree about the counts, the error rate may be within the budget.
-    let found = seen.observe(between(0, 50_000, 50_000), between(1_000_000, 1_000_000, 1_000_000_000_000));
+    let found = seen.observe(
+        interval_reading(0, 50_000, 50_000),
+        interval_reading(1_000_000, 1_000_000, 1_000_000_000_000),
+    );
     assert_eq!(found.map(|finding| finding.symptom), Some(Symptom::Disputed));
 }
 
@@ -268,15 +277,15 @@ fn errors_are_counted_with_the_next_event_total() {
                 value: Interval { low: value, median: value, high: value },
                 since: last_close(&seen),
             };
-            let own = if window % 6 == 2 { exactly(errors) } else { held(milli(errors)) };
-            let all = if window % 6 == 5 { exactly(6_000_000) } else { held(milli(6_000_000)) };
+            let own = if window % 6 == 2 { exact_reading(errors) } else { held(milli(errors)) };
+            let all = if window % 6 == 5 { exact_reading(6_000_000) } else { held(milli(6_000_000)) };
             seen.observe(own, all)
         });
         assert_eq!(found.map(|finding| finding.symptom), expected, "{errors}");
         // Without an event total there is no burn rate, however many errors arrive.
         let silence =
             IndicatorReading::NoSamples { since: Some(last_close(&seen)), learned_interval_ms: 60_000 };
-        let ended = (0..10).map(|_| seen.observe(exactly(errors), silence)).last().flatten();
+        let ended = (0..10).map(|_| seen.observe(exact_reading(errors), silence)).last().flatten();
         assert_eq!(ended, None, "{errors}");
     }
 }
@@ -290,27 +299,28 @@ fn a_silent_event_counter_counts_as_zero_events() {
     // One error in ten minutes, at 100 jobs per window, is a sixth of what a 99.9% objective allows.
     let mut rare = AnalyzerFixture::new(burn_rate(), 0);
     for window in 0..3_000 {
-        let errors = if window % 60 == 0 { exactly(1_000) } else { silence(&rare) };
-        assert_eq!(rare.observe(errors, exactly(100_000)), None, "window {window}");
+        let errors = if window % 60 == 0 { exact_reading(1_000) } else { silence(&rare) };
+        assert_eq!(rare.observe(errors, exact_reading(100_000)), None, "window {window}");
     }
     // Jobs stop completing, and the engine sends the counter only when a job completes.
     let mut stalled = AnalyzerFixture::new(stall(), 0);
     for _ in 0..200 {
-        assert_eq!(stalled.observe(exactly(5_000), exactly(3_000)), None);
+        assert_eq!(stalled.observe(exact_reading(5_000), exact_reading(3_000)), None);
     }
     let found = (0..200).find_map(|_| {
         let silence = silence(&stalled);
-        stalled.observe(silence, exactly(3_000))
+        stalled.observe(silence, exact_reading(3_000))
     });
     assert_eq!(found.map(|finding| finding.symptom), Some(Symptom::Stall));
 }
 
 #[test]
-fn a_limit_is_found_before_it_is_reached() {
+fn a_trend_towards_a_limit_is_reported_before_the_limit_is_reached() {
     let limit = DetectorSpec::Limit { limit: milli(1_000_000), within: Millis::from_secs(600) };
     let mut seen = AnalyzerFixture::new(limit, 0);
     // The value rises by one per window and reaches the limit after 1,000 windows.
-    let found = (0..1000).find_map(|value| seen.observe(exactly(value * 1000), IndicatorReading::Unknown));
+    let found =
+        (0..1000).find_map(|value| seen.observe(exact_reading(value * 1000), IndicatorReading::Unknown));
     let found = found.expect("the value rises towards the limit");
     assert_eq!((found.symptom, found.against), (Symptom::Limit, Some(milli(600_000))));
     let seconds = found.observed.expect("a time").median;
@@ -319,18 +329,19 @@ fn a_limit_is_found_before_it_is_reached() {
 
 #[test]
 fn a_queue_is_stalled_while_work_waits_and_nothing_is_completed_for_long_enough() {
-    let (waiting, empty) = (exactly(4_000), exactly(0));
+    let (waiting, empty) = (exact_reading(4_000), exact_reading(0));
     let after = |hold_secs: u64| {
         let mut seen = AnalyzerFixture::new(stall(), hold_secs);
         for window in 0..100 {
-            assert_eq!(seen.observe(exactly(window % 2 * 1000), waiting), None);
+            assert_eq!(seen.observe(exact_reading(window % 2 * 1000), waiting), None);
         }
         seen
     };
     // A job completes every 20 s, most recently in the last of these windows.
     let first = |seen: &mut AnalyzerFixture, backlog| {
-        (1..=60)
-            .find_map(|windows| seen.observe(exactly(0), backlog).map(|finding| (windows, finding.symptom)))
+        (1..=60).find_map(|windows| {
+            seen.observe(exact_reading(0), backlog).map(|finding| (windows, finding.symptom))
+        })
     };
     assert_eq!(first(&mut after(0), waiting), Some((6, Symptom::Stall)));
     assert_eq!(
@@ -339,13 +350,13 @@ fn a_queue_is_stalled_while_work_waits_and_nothing_is_completed_for_long_enough(
         "`for` sets the minimum duration"
     );
     assert_eq!(first(&mut after(0), empty), None, "the backlog is empty");
-    assert_eq!(first(&mut after(0), between(0, 4_000, 4_000)), Some((6, Symptom::Disputed)));
+    assert_eq!(first(&mut after(0), interval_reading(0, 4_000, 4_000)), Some((6, Symptom::Disputed)));
 
     let mut unseen = after(0);
     for _ in 0..5 {
-        unseen.observe(exactly(0), waiting);
+        unseen.observe(exact_reading(0), waiting);
     }
-    let unconfirmed = unseen.feed_window(Finality::Unconfirmed, vec![exactly(0), waiting]);
+    let unconfirmed = unseen.feed_window(Finality::Unconfirmed, vec![exact_reading(0), waiting]);
     assert!(unconfirmed.iter().all(|finding| finding.symptom == Symptom::Unconfirmed), "{unconfirmed:?}");
     let after_that = first(&mut unseen, waiting);
     assert_eq!(
@@ -359,13 +370,13 @@ fn a_queue_is_stalled_while_work_waits_and_nothing_is_completed_for_long_enough(
 fn a_value_that_normally_changes_is_reported_when_it_freezes() {
     let mut seen = AnalyzerFixture::new(DetectorSpec::Frozen, 0).warm_up();
     let frozen = WindowIndex::new(seen.next).close(WINDOW);
-    seen.symptom(exactly(50_001));
-    let found =
-        (1..100).find_map(|window| Some((window, seen.observe(exactly(50_001), IndicatorReading::Unknown)?)));
+    seen.symptom(exact_reading(50_001));
+    let found = (1..100)
+        .find_map(|window| Some((window, seen.observe(exact_reading(50_001), IndicatorReading::Unknown)?)));
     let (window, finding) = found.expect("the value stays frozen");
     assert_eq!((finding.symptom, finding.since), (Symptom::Stall, frozen));
     assert_eq!(window, 3, "three times the usual interval between changes");
-    assert_eq!(seen.symptom(exactly(50_002)), None, "the value changes again");
+    assert_eq!(seen.symptom(exact_reading(50_002)), None, "the value changes again");
 }
 
 #[test]
@@ -374,10 +385,10 @@ fn findings_over_budget_are_withheld_without_affecting_other_kinds() {
     let mut policies: Vec<Policy> = names.map(|name| policy(name, DetectorSpec::Novelty, 0)).collect();
     policies.push(policy("outlier".to_owned(), DetectorSpec::Outlier, 0));
     let count = policies.len();
-    let mut seen = AnalyzerFixture { analyzer: Analyzer::new(&genesis(policies)), next: FIRST };
+    let mut seen = AnalyzerFixture { analyzer: Analyzer::new(&genesis(policies)), next: FIRST_WINDOW };
     let mut show = |value: i64| -> BTreeMap<Symptom, usize> {
         let mut found = BTreeMap::new();
-        for finding in seen.feed_window(Finality::Confirmed, vec![exactly(value); count]) {
+        for finding in seen.feed_window(Finality::Confirmed, vec![exact_reading(value); count]) {
             *found.entry(finding.symptom).or_default() += 1;
         }
         found
@@ -410,16 +421,20 @@ fn sources_have_separate_budgets_except_under_rules_1() {
     };
     for (rules, expected) in [(Rules::One, Symptom::Withheld), (Rules::Two, Symptom::Outlier)] {
         let genesis = Genesis { rules, ..genesis(vec![of("flapping"), of("steady")]) };
-        let mut seen = AnalyzerFixture { analyzer: Analyzer::new(&genesis), next: FIRST };
+        let mut seen = AnalyzerFixture { analyzer: Analyzer::new(&genesis), next: FIRST_WINDOW };
         for window in 0..1_000 {
-            seen.feed_window(Finality::Confirmed, vec![exactly(normal_value(window)); 2]);
+            seen.feed_window(Finality::Confirmed, vec![exact_reading(normal_value(window)); 2]);
         }
         // The first source flaps, and each spike is far larger than all earlier ones.
         for times in 1..=u32::try_from(MAX_FINDINGS_PER_PERIOD).expect("it is small") {
-            seen.feed_window(Finality::Confirmed, vec![exactly(50_000 * 4_i64.pow(times)), exactly(50_000)]);
-            seen.feed_window(Finality::Confirmed, vec![exactly(50_000); 2]);
+            seen.feed_window(
+                Finality::Confirmed,
+                vec![exact_reading(50_000 * 4_i64.pow(times)), exact_reading(50_000)],
+            );
+            seen.feed_window(Finality::Confirmed, vec![exact_reading(50_000); 2]);
         }
-        let found = seen.feed_window(Finality::Confirmed, vec![exactly(50_000), exactly(200_000)]);
+        let found =
+            seen.feed_window(Finality::Confirmed, vec![exact_reading(50_000), exact_reading(200_000)]);
         let found: Vec<Symptom> = found.iter().map(|finding| finding.symptom).collect();
         assert_eq!(found, [expected], "{rules}");
         let written = borsh::to_vec(&seen.analyzer).expect("writing to memory does not fail");
@@ -442,12 +457,12 @@ fn a_corrupted_state_is_either_rejected_or_safe_to_use() {
     let policies =
         detections.into_iter().zip(0..).map(|(detection, n)| policy(format!("p{n}"), detection, 0));
     let genesis = genesis(policies.collect());
-    let mut seen = AnalyzerFixture { analyzer: Analyzer::new(&genesis), next: FIRST };
-    let readings = |window: u64| vec![exactly(normal_value(window)); 9];
+    let mut seen = AnalyzerFixture { analyzer: Analyzer::new(&genesis), next: FIRST_WINDOW };
+    let readings = |window: u64| vec![exact_reading(normal_value(window)); 9];
     for window in 0..700 {
         seen.feed_window(Finality::Confirmed, readings(window));
     }
-    let bytes = seen.bytes();
+    let bytes = seen.encoded_state();
     let (mut taken, mut refused) = (0, 0);
     // Corrupt every fifth byte of the state, each in three ways.
     for (index, change) in
@@ -468,7 +483,7 @@ fn a_corrupted_state_is_either_rejected_or_safe_to_use() {
         for window in 0..3 {
             restored.feed_window(Finality::Confirmed, readings(window));
         }
-        restored.bytes();
+        restored.encoded_state();
     }
     assert!(taken > 100 && refused > 100, "{taken} accepted, {refused} rejected");
     let restored: Analyzer = borsh::from_slice(&bytes).expect("the unmodified state decodes");

@@ -149,14 +149,14 @@ impl BurnWindow {
     }
 
     fn push(&mut self, at: UnixMillis, errors: f64, events: f64) {
-        let indices = self.slots.len() as u64;
+        let slot_count = self.slots.len() as u64;
         // BURN-4.
         let slot = (at.as_millis() / (self.length.as_millis() / SLOTS)).max(self.newest);
         for passed in (self.newest + 1..=slot).rev().take(self.slots.len()) {
-            self.slots[buffer_index(passed, indices)] = BurnSlot::default();
+            self.slots[buffer_index(passed, slot_count)] = BurnSlot::default();
         }
         self.newest = slot;
-        let slot = &mut self.slots[buffer_index(slot, indices)];
+        let slot = &mut self.slots[buffer_index(slot, slot_count)];
         slot.errors += errors;
         slot.events += events;
     }
@@ -175,8 +175,8 @@ impl BurnWindow {
     }
 }
 
-fn buffer_index(slot: u64, indices: u64) -> usize {
-    usize::try_from(slot % indices).expect("the index is below 13")
+fn buffer_index(slot: u64, slot_count: u64) -> usize {
+    usize::try_from(slot % slot_count).expect("the index is below 13")
 }
 
 /// Aliases for names from earlier releases.

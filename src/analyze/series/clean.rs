@@ -70,18 +70,18 @@ impl CleanSamples {
         let state = (seed.wrapping_add(1)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let mut clean =
             Self { kind, state, level: 0.0, noise: 0.0, slope: 0.0, phase: 0, next: 0, memory: 0.0 };
-        clean.level = 20.0 + 180.0 * clean.uniform();
-        clean.noise = 0.5 + 4.0 * clean.uniform();
-        let upward = if clean.uniform() < 0.5 { -1.0 } else { 1.0 };
+        clean.level = 20.0 + 180.0 * clean.next_uniform();
+        clean.noise = 0.5 + 4.0 * clean.next_uniform();
+        let upward = if clean.next_uniform() < 0.5 { -1.0 } else { 1.0 };
         // Over 10,000 samples, the trend adds 2 to 200 times the noise.
-        let steepness = clean.uniform();
+        let steepness = clean.next_uniform();
         clean.slope = upward * clean.noise * 2.0 * (1.0 + 99.0 * steepness * steepness) / 10_000.0;
         clean.phase = clean.next_bits() % (7 * SAMPLES_PER_DAY);
         clean
     }
 
     fn next_value(&mut self) -> f64 {
-        let noise = self.noise * self.normal();
+        let noise = self.noise * self.next_gaussian();
         let index = self.next + self.phase;
         match self.kind {
             CleanSeries::Constant => self.level,
@@ -99,22 +99,23 @@ impl CleanSamples {
             // Student's t with three degrees of freedom: a normal variate divided by the root mean square of
             // three others.
             CleanSeries::HeavyTailed => {
-                let squares: f64 = (0..3).map(|_| self.normal()).map(|number| number * number).sum();
+                let squares: f64 = (0..3).map(|_| self.next_gaussian()).map(|number| number * number).sum();
                 self.level + noise / (squares / 3.0).sqrt().max(0.01)
             }
             CleanSeries::Skewed => {
-                let tail = self.normal();
-                self.level + self.noise * (tail * tail + 0.2 * self.uniform()) * (0.5 + self.uniform())
+                let tail = self.next_gaussian();
+                self.level
+                    + self.noise * (tail * tail + 0.2 * self.next_uniform()) * (0.5 + self.next_uniform())
             }
             CleanSeries::Steps => {
-                if self.next == 0 || self.uniform() < 1.0 / 60.0 {
-                    self.memory = (4.0 * self.uniform()).trunc();
+                if self.next == 0 || self.next_uniform() < 1.0 / 60.0 {
+                    self.memory = (4.0 * self.next_uniform()).trunc();
                 }
                 self.level * (0.5 + 0.25 * self.memory) + 0.2 * noise
             }
             CleanSeries::Counts => {
                 let rate = 0.2 + 0.01 * self.level;
-                (0..20).map(|_| if self.uniform() < rate / 20.0 { 1.0 } else { 0.0 }).sum()
+                (0..20).map(|_| if self.next_uniform() < rate / 20.0 { 1.0 } else { 0.0 }).sum()
             }
             CleanSeries::Gaps => self.level + 20.0 * daily_cycle(index) + noise,
         }
@@ -125,7 +126,7 @@ impl CleanSamples {
         if self.kind != CleanSeries::Gaps {
             return 0;
         }
-        let chance = self.uniform();
+        let chance = self.next_uniform();
         if chance < 0.001 { self.next_bits() % 60 } else { u64::from(chance < 0.2) }
     }
 
@@ -138,12 +139,12 @@ impl CleanSamples {
     }
 
     /// Returns a uniform random number from 0 to 1.
-    fn uniform(&mut self) -> f64 {
+    fn next_uniform(&mut self) -> f64 {
         to_f64(self.next_bits() >> 11) / to_f64(1 << 53)
     }
 
-    fn normal(&mut self) -> f64 {
-        (0..12).map(|_| self.uniform()).sum::<f64>() - 6.0
+    fn next_gaussian(&mut self) -> f64 {
+        (0..12).map(|_| self.next_uniform()).sum::<f64>() - 6.0
     }
 }
 

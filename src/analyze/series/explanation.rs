@@ -87,9 +87,9 @@ pub enum Anomaly {
 
 impl Anomaly {
     /// Returns the value that the observation was compared with. This is the expected value or, if
-    /// [`Self::measured`] returns a measurement, the threshold for that measurement.
+    /// [`Self::derived_measurement`] returns a measurement, the threshold for that measurement.
     #[must_use]
-    pub fn against(self) -> f64 {
+    pub fn reference_value(self) -> f64 {
         match self {
             Self::Novel { mean, .. } => mean,
             Self::Surprise { predicted, .. } => predicted,
@@ -104,7 +104,7 @@ impl Anomaly {
     /// Returns the derived measurement of a detector that does not compare raw values: the smaller of the two
     /// burn rates, or a time in seconds.
     #[must_use]
-    pub fn measured(self) -> Option<f64> {
+    pub fn derived_measurement(self) -> Option<f64> {
         match self {
             Self::Novel { .. } | Self::Surprise { .. } | Self::Outside { .. } | Self::Shift { .. } => None,
             Self::Burning { long, short, .. } => Some(long.min(short)),
@@ -163,7 +163,12 @@ impl fmt::Display for Explanation {
                  short window; the threshold is {allowed:.1}"
             ),
             Anomaly::Near { level, limit, hours, .. } => {
-                write!(f, "the series is at {} and will reach its limit of {} in {hours:.1} h", SixDigits(level), SixDigits(limit))
+                write!(
+                    f,
+                    "the series is at {} and will reach its limit of {} in {hours:.1} h",
+                    SixDigits(level),
+                    SixDigits(limit)
+                )
             }
             Anomaly::Stalled { silent, usual } => {
                 write!(f, "nothing has changed for {silent:.0} s; the usual maximum is {usual:.0} s")
@@ -186,6 +191,16 @@ impl fmt::Display for SixDigits {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl Anomaly {
+    #[must_use]
+    pub fn against(self) -> f64 {
+        self.reference_value()
+    }
+
+    #[must_use]
+    pub fn measured(self) -> Option<f64> {
+        self.derived_measurement()
+    }
+
     #[must_use]
     pub fn apart(self) -> f64 {
         self.distance_from_normal()

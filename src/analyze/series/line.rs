@@ -85,19 +85,19 @@ impl LinearTrend {
         let blocks = count_to_f64(self.means.len() as u64);
         let middle = (blocks - 1.0) / 2.0;
         let mean = self.means.iter().sum::<f64>() / blocks;
-        let (mut both, mut indices, mut heights) = (0.0, 0.0, 0.0);
-        for (index, height) in (0_u64..).zip(&self.means) {
-            let (index, height) = (count_to_f64(index) - middle, height - mean);
-            both += index * height;
-            indices += index * index;
+        let (mut both, mut x_squares, mut heights) = (0.0, 0.0, 0.0);
+        for (x, height) in (0_u64..).zip(&self.means) {
+            let (x, height) = (count_to_f64(x) - middle, height - mean);
+            both += x * height;
+            x_squares += x * x;
             heights += height * height;
         }
         let needed = if self.fit.is_some() { KEEP_R_SQUARED } else { ACCEPT_R_SQUARED };
-        if heights <= 0.0 || both * both < needed * indices * heights {
+        if heights <= 0.0 || both * both < needed * x_squares * heights {
             return None;
         }
         let block = count_to_f64(self.block_size);
-        let slope = both / indices / block;
+        let slope = both / x_squares / block;
         Some(LineFit { start: mean - slope * (middle * block + (block - 1.0) / 2.0), slope })
     }
 }

@@ -215,7 +215,7 @@ impl Novelty {
 
         // NOVELTY-1.
         let mean = self.long_window.mean();
-        let pair = pair(value, mean);
+        let pair = value_mean_pair(value, mean);
         let distance = self.history.distance(pair);
         let range = (seen.high - seen.low).max(1e-12);
         // NOVELTY-3.
@@ -278,7 +278,7 @@ impl Novelty {
         // NOVELTY-6.
         let strength = (distance - usual).max(0.0) / unit * known * trend_factor;
         // NOVELTY-5.
-        if strength <= 0.0 || !self.alarm.allows_next(strength, samples) {
+        if strength <= 0.0 || !self.alarm.allows_next_alarm(strength, samples) {
             return None;
         }
         self.alarm = LastNoveltyAlarm { strength, age: Some(0) };
@@ -311,7 +311,7 @@ impl Novelty {
     clippy::cast_possible_truncation,
     reason = "rounding is intended, and every quantity is well within the range of f32"
 )]
-fn pair(value: f64, mean: f64) -> ValueMeanPair {
+fn value_mean_pair(value: f64, mean: f64) -> ValueMeanPair {
     ValueMeanPair { short: value as f32, long: (mean * LONG_WEIGHT) as f32 }
 }
 
@@ -354,7 +354,7 @@ impl LastNoveltyAlarm {
         self.age = self.age.map(|age| age + 1);
     }
 
-    fn allows_next(self, strength: f64, samples: u64) -> bool {
+    fn allows_next_alarm(self, strength: f64, samples: u64) -> bool {
         let silence = (COOLDOWN_SAMPLES + (COOLDOWN_FRACTION * count_to_f64(samples)).trunc())
             .min(MAX_COOLDOWN_SAMPLES);
         self.age.is_none_or(|age| count_to_f64(age) >= silence)

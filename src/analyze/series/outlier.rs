@@ -163,13 +163,13 @@ impl Outlier {
         let reported =
             if is_alone { strength.min(distance / (SINGLE_SPIKE_FACTOR * begins)) } else { strength };
         if strength < 1.0 {
-            self.end_run();
+            self.end_outlier_run();
             self.learn(sample.at, value);
         } else {
             // OUTLIER-4.
             self.run = (self.run.0 + 1, self.run.1.max(distance));
             if self.run.0 == NEW_NORMAL_AFTER {
-                self.end_run();
+                self.end_outlier_run();
                 let (hourly_ranges, largest) = (std::mem::take(&mut self.hourly_ranges), self.largest);
                 *self = Self { hourly_ranges, largest, ..Self::new(self.sensitivity) };
                 self.learn(sample.at, value);
@@ -275,7 +275,7 @@ impl Outlier {
         came.min_by(|one, other| (value - one).abs().total_cmp(&(value - other).abs()))
     }
 
-    fn end_run(&mut self) {
+    fn end_outlier_run(&mut self) {
         let mut next = std::mem::take(&mut self.run).1;
         for distance in &mut self.largest {
             if *distance < next {

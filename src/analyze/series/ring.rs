@@ -21,17 +21,17 @@ impl MeanRingBuffer {
     }
 
     pub(super) fn push(&mut self, value: f64) {
-        let indices = self.capacity as usize;
-        if self.values.len() < indices {
+        let capacity = self.capacity as usize;
+        if self.values.len() < capacity {
             // Reserve the exact size, because doubling would exceed the memory bound for the state.
-            self.values.reserve_exact(indices - self.values.len());
+            self.values.reserve_exact(capacity - self.values.len());
             self.values.push(value);
             self.sum += value;
             return;
         }
-        let index = &mut self.values[self.next as usize];
-        self.sum += value - *index;
-        *index = value;
+        let slot = &mut self.values[self.next as usize];
+        self.sum += value - *slot;
+        *slot = value;
         self.next += 1;
         if self.next == self.capacity {
             self.next = 0;
@@ -40,11 +40,11 @@ impl MeanRingBuffer {
     }
 
     /// Returns whether the buffer is consistent and has the given capacity.
-    pub(super) fn is_valid(&self, indices: u32) -> bool {
-        let full = self.values.len() == indices as usize;
+    pub(super) fn is_valid(&self, capacity: u32) -> bool {
+        let full = self.values.len() == capacity as usize;
         let turns =
-            if full { self.next < indices } else { self.next == 0 && self.values.len() < indices as usize };
-        self.capacity == indices
+            if full { self.next < capacity } else { self.next == 0 && self.values.len() < capacity as usize };
+        self.capacity == capacity
             && turns
             && is_plausible(self.sum)
             && self.values.iter().copied().all(is_plausible)

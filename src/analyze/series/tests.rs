@@ -11,7 +11,7 @@ use super::{
 };
 use quorate_types::{Digest, Hasher, Quantity, Sensitivity, UnixMillis};
 
-const LENGTH: usize = 10_000;
+const SERIES_LENGTH: usize = 10_000;
 const FIVE_MINUTES: u64 = 300_000;
 
 fn number(value: f64) -> Quantity {
@@ -60,7 +60,7 @@ fn series_with_offset(
     until: u64,
     by: f64,
 ) -> impl Iterator<Item = SeriesSample> {
-    CleanSamples::new(kind, seed).take(LENGTH).zip(0..).map(move |(sample, index)| {
+    CleanSamples::new(kind, seed).take(SERIES_LENGTH).zip(0..).map(move |(sample, index)| {
         let by = if (from..until).contains(&index) { number(by) } else { Quantity::ZERO };
         SeriesSample { value: sample.value.plus(by), ..sample }
     })
@@ -78,7 +78,7 @@ fn novelty_reports_a_new_value_immediately_and_then_cools_down() {
 #[test]
 fn novelty_reports_a_series_that_is_stuck_at_its_nightly_low() {
     // The series stays at its nightly low for a day. No single value is new, but its pair with the mean is.
-    let samples = CleanSamples::new(CleanSeries::Daily, 3).take(LENGTH).zip(0_u64..);
+    let samples = CleanSamples::new(CleanSeries::Daily, 3).take(SERIES_LENGTH).zip(0_u64..);
     let level = CleanSamples::new(CleanSeries::Constant, 3).next().expect("the series is endless").value;
     let flat = samples.map(|(sample, index)| {
         let stuck = SeriesSample { value: level.minus(number(18.0)), ..sample };
@@ -112,22 +112,24 @@ fn the_novelty_of_a_series_depends_neither_on_its_origin_nor_on_its_unit() {
 /// three days apart.
 #[test]
 fn the_same_outage_is_found_each_time() {
-    const BEFORE: u64 = 2000;
+    const SAMPLES_BEFORE_OUTAGES: u64 = 2000;
     for (name, kind) in [
         ("incidents", CleanSeries::Noisy),
         ("incidents", CleanSeries::Daily),
         ("outlier", CleanSeries::Daily),
     ] {
         for apart in [30, 1440, 3 * 1440] {
-            let is_out = |index: u64| index >= BEFORE && (index - BEFORE) % (apart + 10) < 10;
-            let samples = CleanSamples::new(kind, 12).zip(0..BEFORE + 5 * (apart + 10));
+            let is_out = |index: u64| {
+                index >= SAMPLES_BEFORE_OUTAGES && (index - SAMPLES_BEFORE_OUTAGES) % (apart + 10) < 10
+            };
+            let samples = CleanSamples::new(kind, 12).zip(0..SAMPLES_BEFORE_OUTAGES + 5 * (apart + 10));
             let samples = samples.map(|(sample, index)| {
                 let value = if is_out(index) { Quantity::ZERO } else { sample.value };
                 SeriesSample { at: UnixMillis::new(1_700_000_000_000 + 60_000 * index), value }
             });
             let found = finding_indexes(name, samples);
             let in_time = |outage: &u64| {
-                let begin = usize::try_from(BEFORE + outage * (apart + 10)).expect("small");
+                let begin = usize::try_from(SAMPLES_BEFORE_OUTAGES + outage * (apart + 10)).expect("small");
                 found.iter().any(|index| (begin..begin + 2).contains(index))
             };
             assert_eq!((0..5).filter(in_time).count(), 5, "{name} on {kind:?}, {apart} min apart: {found:?}");
@@ -380,7 +382,7 @@ fn a_restored_detector_behaves_like_the_original() {
 }
 
 /// Returns a digest of all scores and of the final state, over every kind of series.
-fn digest(before: &SeriesDetector) -> Digest {
+fn digest_scores_and_state(before: &SeriesDetector) -> Digest {
     let mut hasher = Hasher::default();
     for kind in CleanSeries::ALL {
         let mut detector = before.clone();
@@ -393,13 +395,14 @@ fn digest(before: &SeriesDetector) -> Digest {
 }
 
 #[test]
-fn every_machine_gives_the_same_bytes() {
-    let digest = |(name, detector)| format!("{name} {}", &digest(&detector).to_string()[..23]);
-    assert_eq!(detectors().map(digest), GOLDEN);
+fn scores_and_state_match_the_golden_digests_on_every_machine() {
+    let digest =
+        |(name, detector)| format!("{name} {}", &digest_scores_and_state(&detector).to_string()[..23]);
+    assert_eq!(detectors().map(digest), GOLDEN_DIGESTS);
 }
 
 /// The expected digest prefixes. They change when a detector's logic or its state encoding changes.
-const GOLDEN: [&str; 9] = [
+const GOLDEN_DIGESTS: [&str; 9] = [
     "novelty c7873d94e879601783d6039",
     "holt 0b90572a0f9d6e2c7b5f7fd",
     "range 6cb0a86ac8d637aeed87874",

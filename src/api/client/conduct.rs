@@ -19,7 +19,7 @@ impl OperatorClient {
     /// Returns a copy of this client whose deadline is `by` later. If the deadline has passed, the extension
     /// counts from now.
     #[must_use]
-    pub fn extended(&self, by: Duration) -> Self {
+    pub fn with_extended_deadline(&self, by: Duration) -> Self {
         Self { deadline: self.deadline.max(Instant::now()) + by, ..self.clone() }
     }
 
@@ -102,7 +102,7 @@ impl OperatorClient {
     ///
     /// # Errors
     /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree.
-    pub async fn case(
+    pub async fn fetch_conduct_case(
         &self,
         replica: ReplicaIndex,
         root: &VerifiedRoot,
@@ -112,7 +112,9 @@ impl OperatorClient {
         let mut answers = self.poll(&format!("/v1/replicas/{replica}/case"), 0);
         while answers.next(&mut progress).await {
             let statuses = answers.read(|answer| Some(answer.body.to_vec()));
-            if let Some(case) = VerifiedCase::gather(statuses.iter().map(Vec::as_slice), root.committee()) {
+            if let Some(case) =
+                VerifiedCase::combine_envelopes(statuses.iter().map(Vec::as_slice), root.committee())
+            {
                 return Ok(case);
             }
             if statuses.len() + answers.pending_count(statuses.len()) < needed {
@@ -148,5 +150,23 @@ impl OperatorClient {
             (false, true) => Err(OperatorClientError::Refused(error_messages(&handed, |_| true))),
             (false, false) => Err(OperatorClientError::Unanswered(error_messages(&handed, |_| true))),
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl OperatorClient {
+    #[must_use]
+    pub fn extended(&self, by: Duration) -> Self {
+        self.with_extended_deadline(by)
+    }
+
+    pub async fn case(
+        &self,
+        replica: ReplicaIndex,
+        root: &VerifiedRoot,
+        progress: impl FnMut(&str, &SubmitResponse),
+    ) -> Result<VerifiedCase, OperatorClientError> {
+        self.fetch_conduct_case(replica, root, progress).await
     }
 }

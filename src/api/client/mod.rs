@@ -133,7 +133,9 @@ pub enum OperatorClientError {
         said: Vec<String>,
     },
     /// The request was committed, but no certified head reflected it before the deadline.
-    #[error("the request is committed, but the client timed out waiting for a certified head that reflects it")]
+    #[error(
+        "the request is committed, but the client timed out waiting for a certified head that reflects it"
+    )]
     NoHead,
 }
 
@@ -259,7 +261,7 @@ impl OperatorClient {
         let majority = self.replica_count() / 2 + 1;
         let mut answers = self.poll("/v1/roots/1", 0);
         while answers.next(&mut progress).await {
-            let roots = answers.read(|answer| VerifiedRoot::first(&answer.body).ok());
+            let roots = answers.read(|answer| VerifiedRoot::verify_first(&answer.body).ok());
             if let Some((root, served_by)) = find_agreed(&roots, majority) {
                 return Ok(ServedRoot { root: root.clone(), served_by });
             }
@@ -291,7 +293,7 @@ impl OperatorClient {
             TargetSelection::All(_) => StatusPart::Targets,
             TargetSelection::These(names) => StatusPart::Named(Arc::new(names.clone())),
         };
-        let stops = |status: &StatusSnapshot| stops_in(status, targets);
+        let stops = |status: &StatusSnapshot| collect_active_stops(status, targets);
         let (stops, confirmed_by) =
             self.await_agreement(self.poll_status(part), root, progress, stops).await?;
         if let TargetSelection::These(names) = targets
@@ -358,7 +360,7 @@ impl OperatorClient {
         let before = seq.number().saturating_sub(1);
         let mut answers = self.poll(&format!("/v1/plans?target={target}&after={before}"), 0);
         while answers.next(|_, _| {}).await {
-            let served = answers.read(|answer| Some(plans_in(answer, roots)));
+            let served = answers.read(|answer| Some(parse_certified_plans(answer, roots)));
             if let Some(found) = served.into_iter().flatten().find(|served| served.digest() == *plan) {
                 return Ok(found);
             }
@@ -485,7 +487,8 @@ impl OperatorClient {
             head.document().shard == mark.shard && head.document().number >= mark.number
         };
         while answers.next(|_, _| {}).await {
-            let served = answers.read(|answer| Some(heads_in(answer, root).into_iter().find(is_awaited)));
+            let served =
+                answers.read(|answer| Some(parse_certified_heads(answer, root).into_iter().find(is_awaited)));
             let answered = served.len();
             let head = served.into_iter().flatten().next();
             if head.is_some() || may_not_exist && answered >= self.agreement_threshold(root) {
@@ -577,7 +580,7 @@ impl<A> ReplicaResponses<A> {
             Err(SubmitResponse::Refused(why) | SubmitResponse::Unanswered(why)) => Some(why.clone()),
             Err(SubmitResponse::Taken) | Ok(_) => None,
         });
-        distinct(failures.collect())
+        deduplicate_messages(failures.collect())
     }
 }
 
@@ -598,11 +601,14 @@ fn error_messages(
         SubmitResponse::Taken => None,
         SubmitResponse::Refused(why) | SubmitResponse::Unanswered(why) => Some(why.clone()),
     });
-    distinct(words.collect())
+    deduplicate_messages(words.collect())
 }
 
 /// Returns the stops of the selected targets.
-fn stops_in(status: &StatusSnapshot, targets: &TargetSelection) -> BTreeMap<TargetId, Vec<StopStatus>> {
+fn collect_active_stops(
+    status: &StatusSnapshot,
+    targets: &TargetSelection,
+) -> BTreeMap<TargetId, Vec<StopStatus>> {
     let wanted = |target: &TargetId| match targets {
         TargetSelection::All(_) => true,
         TargetSelection::These(names) => names.contains(target),
@@ -680,20 +686,20 @@ fn error_message(answer: &HttpResponse) -> String {
     reported.map_or_else(|_| answer.status.to_string(), |reported| reported.error)
 }
 
-fn heads_in(answer: &HttpResponse, root: &VerifiedRoot) -> Vec<Certified<Head>> {
+fn parse_certified_heads(answer: &HttpResponse, root: &VerifiedRoot) -> Vec<Certified<Head>> {
     let Ok(Heads { heads }) = from_strict_json(&answer.body) else { return Vec::new() };
     let verified = heads.into_iter().map(|head| Certified::verify_envelope(head, root.committee()));
     verified.filter_map(Result::ok).collect()
 }
 
-fn plans_in(answer: &HttpResponse, roots: &Roots) -> Vec<Certified<Plan>> {
+fn parse_certified_plans(answer: &HttpResponse, roots: &Roots) -> Vec<Certified<Plan>> {
     let Ok(Plans { plans }) = from_strict_json(&answer.body) else { return Vec::new() };
-    let verified = |plan: Envelope| Certified::verify_of_any(&plan.to_json(), roots.committees());
+    let verified = |plan: Envelope| Certified::verify_with_any_committee(&plan.to_json(), roots.committees());
     plans.into_iter().map(verified).filter_map(Result::ok).collect()
 }
 
 /// Removes duplicates, because replicas that reject a request usually return the same message.
-fn distinct(mut words: Vec<String>) -> Vec<String> {
+fn deduplicate_messages(mut words: Vec<String>) -> Vec<String> {
     words.sort_unstable();
     words.dedup();
     words

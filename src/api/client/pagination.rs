@@ -26,10 +26,11 @@ use quorate_types::{Digest, TargetId};
 
 /// The limits for a response that covers the whole fleet. 20,000 targets that all 64 operators have stopped
 /// take about 300 MB.
-pub(super) const WHOLE_FLEET: ResponseLimits =
+pub(super) const WHOLE_FLEET_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(60), body_bytes: 512 * 1024 * 1024 };
 
-const PAGE: ResponseLimits = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_RESPONSE_BYTES };
+const PAGE_LIMITS: ResponseLimits =
+    ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_RESPONSE_BYTES };
 
 /// The maximum number of target names in one query. It keeps the URL below 2,200 bytes.
 const NAMES_PER_QUERY: usize = 16;
@@ -98,15 +99,15 @@ impl PageReader {
         get(&self.client, &self.breaker, &self.url, &format!("{}{path}", self.url), bounds).await
     }
 
-    async fn json<T: DeserializeOwned>(
+    async fn fetch_json<T: DeserializeOwned>(
         &mut self,
         path: &str,
         bounds: ResponseLimits,
     ) -> Result<T, SubmitResponse> {
         let body = self.get(path, bounds).await?.body;
         self.read_bytes += body.len();
-        if self.read_bytes > WHOLE_FLEET.body_bytes {
-            let (url, most) = (&self.url, WHOLE_FLEET.body_bytes);
+        if self.read_bytes > WHOLE_FLEET_LIMITS.body_bytes {
+            let (url, most) = (&self.url, WHOLE_FLEET_LIMITS.body_bytes);
             return Err(SubmitResponse::Refused(format!(
                 "{url}{path}: the pages exceed the limit of {most} bytes in total"
             )));
@@ -117,8 +118,10 @@ impl PageReader {
     }
 
     async fn status(mut self, part: StatusPart) -> Result<StatusSnapshot, SubmitResponse> {
-        let mut status: StatusSnapshot = match self.json("/v1/status/summary", PAGE).await {
-            Err(SubmitResponse::Refused(_)) => return self.json("/v1/status", WHOLE_FLEET).await,
+        let mut status: StatusSnapshot = match self.fetch_json("/v1/status/summary", PAGE_LIMITS).await {
+            Err(SubmitResponse::Refused(_)) => {
+                return self.fetch_json("/v1/status", WHOLE_FLEET_LIMITS).await;
+            }
             summary => summary?,
         };
         match part {
@@ -127,18 +130,19 @@ impl PageReader {
                 let names: Vec<&str> = names.iter().map(TargetId::as_str).collect();
                 for names in names.chunks(NAMES_PER_QUERY) {
                     let path = format!("/v1/status/targets?names={}", names.join(","));
-                    status.targets.extend(self.json::<TargetPage>(&path, PAGE).await?.targets);
+                    status.targets.extend(self.fetch_json::<TargetPage>(&path, PAGE_LIMITS).await?.targets);
                 }
             }
             StatusPart::Targets => {
                 let mut query = Some(String::new());
                 while let Some(cursor) = query {
-                    let page: TargetPage = self.json(&format!("/v1/status/targets{cursor}"), PAGE).await?;
+                    let page: TargetPage =
+                        self.fetch_json(&format!("/v1/status/targets{cursor}"), PAGE_LIMITS).await?;
                     status.targets.extend(page.targets);
                     query = page.next.map(|after| format!("?after={after}"));
                 }
             }
-            StatusPart::Whole => return self.json("/v1/status", WHOLE_FLEET).await,
+            StatusPart::Whole => return self.fetch_json("/v1/status", WHOLE_FLEET_LIMITS).await,
         }
         Ok(status)
     }
@@ -146,7 +150,8 @@ impl PageReader {
     async fn removed_targets(mut self) -> Result<Vec<Target>, SubmitResponse> {
         let (mut removed, mut query) = (Vec::new(), Some(String::new()));
         while let Some(cursor) = query {
-            let page: RemovedPage = self.json(&format!("/v1/removed-targets{cursor}"), PAGE).await?;
+            let page: RemovedPage =
+                self.fetch_json(&format!("/v1/removed-targets{cursor}"), PAGE_LIMITS).await?;
             removed.extend(page.targets.iter().cloned());
             query = page.next.map(|after| format!("?after={after}"));
         }
@@ -154,13 +159,15 @@ impl PageReader {
     }
 
     pub(super) async fn policies(mut self) -> Result<ServedPolicies, SubmitResponse> {
-        let mut page: PoliciesPage = match self.json("/v1/policies/text", PAGE).await {
-            Err(SubmitResponse::Refused(_)) => return self.json("/v1/policies", WHOLE_FLEET).await,
+        let mut page: PoliciesPage = match self.fetch_json("/v1/policies/text", PAGE_LIMITS).await {
+            Err(SubmitResponse::Refused(_)) => {
+                return self.fetch_json("/v1/policies", WHOLE_FLEET_LIMITS).await;
+            }
             first => first?,
         };
         let mut text = std::mem::take(&mut page.text);
         while let Some(offset) = page.next {
-            page = self.json(&format!("/v1/policies/text?offset={offset}"), PAGE).await?;
+            page = self.fetch_json(&format!("/v1/policies/text?offset={offset}"), PAGE_LIMITS).await?;
             text += &page.text;
         }
         if Digest::of(text.as_bytes()) != page.digest {

@@ -40,7 +40,7 @@ impl OperatorClient {
             let mut found = None;
             while found.is_none() && answers.next(|_, _| {}).await {
                 let read = |answer: &HttpResponse| {
-                    VerifiedRoot::following(newest.as_predecessor(), &answer.body).ok()
+                    VerifiedRoot::verify_successor(newest.as_predecessor(), &answer.body).ok()
                 };
                 let served = answers.read(read);
                 found = find_agreed(&served, majority).map(|(root, _)| root.clone());
@@ -129,7 +129,8 @@ impl OperatorClient {
         );
         if !is_queued {
             let mut response = error_messages(&handed, |_| true);
-            let (got, needed) = (signed.accepted_by(before.committee()), before.committee().size().quorum());
+            let (got, needed) =
+                (signed.count_accepting_replicas(before.committee()), before.committee().size().quorum());
             response.extend((taken > 0).then(|| RootRefusal::TooFewAccept { got, needed }.to_string()));
             return Err(if refused > 0 {
                 OperatorClientError::Refused(response)
@@ -226,8 +227,9 @@ fn parse_root_response(
     let Ok(SubmitRootResponse { status, envelope }) = serde_json::from_slice(&answer.body) else {
         return (false, None);
     };
-    let signed = envelope.and_then(|it| VerifiedRoot::following(before.as_predecessor(), &it.to_json()).ok());
-    let more = |root: &VerifiedRoot| root.accepted_by(before.committee());
+    let signed =
+        envelope.and_then(|it| VerifiedRoot::verify_successor(before.as_predecessor(), &it.to_json()).ok());
+    let more = |root: &VerifiedRoot| root.count_accepting_replicas(before.committee());
     let is_it = |root: &VerifiedRoot| root.committee().root() == next.committee().root();
     (status != "accepted", signed.filter(|signed| is_it(signed) && more(signed) > more(next)))
 }

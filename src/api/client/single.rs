@@ -8,13 +8,13 @@ use std::{collections::VecDeque, fmt, time::Duration};
 use axum::http::StatusCode;
 use serde::{Deserialize, de::DeserializeOwned};
 
-use super::pagination::WHOLE_FLEET;
+use super::pagination::WHOLE_FLEET_LIMITS;
 use crate::{Heads, PlanPage, Plans, ProvenOffences, SeriesList, ServedPolicies, status::StatusSnapshot};
 use quorate_documents::{
     genesis::{MAX_INSTANCES, MAX_POLICIES},
     plan::Plan,
 };
-use quorate_execute::feed::{PLANS_KEPT_PER_TARGET, PLANS_PER_ANSWER};
+use quorate_execute::feed::{MAX_PLANS_PER_RESPONSE, PLANS_KEPT_PER_TARGET};
 use quorate_knowledge::evidence::MAX_EVIDENCE_DOCUMENT_BYTES;
 use quorate_plan::MAX_BUNDLE_BYTES;
 use quorate_runtime::http::client::{HttpClient, HttpError, ResponseLimits};
@@ -32,7 +32,7 @@ const ADVICE_BYTES: usize = 16 * 1024;
 /// The size limit for the evidence list. A committee of 100 has at most a few thousand entries of 250 bytes.
 const OFFENCES_BYTES: usize = 1024 * 1024;
 
-const UNEXPECTED: &str = "unexpected response: ";
+const UNEXPECTED_RESPONSE_PREFIX: &str = "unexpected response: ";
 
 /// A client for one replica, without retries. Use [`OperatorClient`](super::OperatorClient) when replicas
 /// must agree.
@@ -96,27 +96,29 @@ impl ReplicaClient {
         // within the usual timeout. Any response will do, because earlier releases lack this route.
         let probe = ResponseLimits { timeout: TIMEOUT, body_bytes: super::MAX_RESPONSE_BYTES };
         self.client.get(&format!("{}/v1/status/summary", self.url), probe).await?;
-        self.status_within(WHOLE_FLEET).await
+        self.fetch_status_with_limit(WHOLE_FLEET_LIMITS).await
     }
 
     /// Fetches the status as another type. Relays and agents serve their own formats at the same path.
     pub async fn status_as<T: DeserializeOwned>(&self) -> Result<T, ReplicaClientError> {
-        self.status_within(ResponseLimits { timeout: TIMEOUT, body_bytes: STATUS_BYTES }).await
+        self.fetch_status_with_limit(ResponseLimits { timeout: TIMEOUT, body_bytes: STATUS_BYTES }).await
     }
 
-    async fn status_within<T: DeserializeOwned>(
+    async fn fetch_status_with_limit<T: DeserializeOwned>(
         &self,
         bounds: ResponseLimits,
     ) -> Result<T, ReplicaClientError> {
         let path = "/v1/status";
         let body = self.fetch(path, bounds, 200).await?;
-        serde_json::from_slice(&body)
-            .map_err(|error| self.malformed(path, "the response is not a valid status: ", &error))
+        serde_json::from_slice(&body).map_err(|error| {
+            self.malformed_response_error(path, "the response is not a valid status: ", &error)
+        })
     }
 
     /// Fetches the newest head of every shard.
     pub async fn heads(&self) -> Result<Vec<Envelope>, ReplicaClientError> {
-        let Heads { heads } = self.json("/v1/heads", super::MAX_RESPONSE_BYTES, UNEXPECTED).await?;
+        let Heads { heads } =
+            self.fetch_json("/v1/heads", super::MAX_RESPONSE_BYTES, UNEXPECTED_RESPONSE_PREFIX).await?;
         Ok(heads)
     }
 
@@ -151,12 +153,13 @@ impl ReplicaClient {
         let (mut history, mut before) = (PlanHistory::default(), CycleNumber::new(u64::MAX));
         while history.plans.len() < limit {
             let path = format!("/v1/plans?target={target}&before={before}");
-            let PlanPage { plans, unavailable } =
-                self.json(&path, PLANS_PER_ANSWER * MAX_ENVELOPE_BYTES, UNEXPECTED).await?;
+            let PlanPage { plans, unavailable } = self
+                .fetch_json(&path, MAX_PLANS_PER_RESPONSE * MAX_ENVELOPE_BYTES, UNEXPECTED_RESPONSE_PREFIX)
+                .await?;
             history.unavailable = history.unavailable.or(unavailable);
             let Some(oldest) = plans.first() else { break };
             before = self.parse_plan(oldest)?.seq;
-            let is_last = plans.len() < PLANS_PER_ANSWER;
+            let is_last = plans.len() < MAX_PLANS_PER_RESPONSE;
             plans.into_iter().rev().for_each(|plan| history.plans.push_front(plan));
             if is_last {
                 break;
@@ -170,9 +173,11 @@ impl ReplicaClient {
         let mut found = VecDeque::new();
         let mut after = CycleNumber::ZERO;
         // An honest replica keeps no more pages than this, and a faulty one could serve pages forever.
-        for _ in 0..=PLANS_KEPT_PER_TARGET.div_ceil(PLANS_PER_ANSWER) {
+        for _ in 0..=PLANS_KEPT_PER_TARGET.div_ceil(MAX_PLANS_PER_RESPONSE) {
             let path = format!("/v1/plans?target={target}&after={after}");
-            let Plans { plans } = self.json(&path, PLANS_PER_ANSWER * MAX_ENVELOPE_BYTES, UNEXPECTED).await?;
+            let Plans { plans } = self
+                .fetch_json(&path, MAX_PLANS_PER_RESPONSE * MAX_ENVELOPE_BYTES, UNEXPECTED_RESPONSE_PREFIX)
+                .await?;
             let Some(last) = plans.last() else { break };
             after = self.parse_plan(last)?.seq;
             found.extend(plans);
@@ -181,8 +186,9 @@ impl ReplicaClient {
     }
 
     fn parse_plan(&self, envelope: &Envelope) -> Result<Plan, ReplicaClientError> {
-        from_strict_json(envelope.unverified_body())
-            .map_err(|error| self.malformed("/v1/plans", "the response contains an invalid plan: ", &error))
+        from_strict_json(envelope.unverified_body()).map_err(|error| {
+            self.malformed_response_error("/v1/plans", "the response contains an invalid plan: ", &error)
+        })
     }
 
     /// Fetches the newest shadow-mode plan (advice) of every policy in shadow mode.
@@ -196,7 +202,7 @@ impl ReplicaClient {
             envelope: Envelope,
         }
         let limit = (MAX_POLICIES + MAX_INSTANCES) * ADVICE_BYTES;
-        let AdviceList { advice } = self.json("/v1/advice", limit, UNEXPECTED).await?;
+        let AdviceList { advice } = self.fetch_json("/v1/advice", limit, UNEXPECTED_RESPONSE_PREFIX).await?;
         Ok(advice.into_iter().map(|entry| entry.envelope).collect())
     }
 
@@ -218,24 +224,25 @@ impl ReplicaClient {
 
     /// Fetches the policies in force.
     pub async fn policies(&self) -> Result<ServedPolicies, ReplicaClientError> {
-        self.json("/v1/policies", SERIES_BYTES, "").await
+        self.fetch_json("/v1/policies", SERIES_BYTES, "").await
     }
 
     /// Fetches the series that the replica has received recently.
     pub async fn series(&self) -> Result<SeriesList, ReplicaClientError> {
-        self.json("/v1/series", SERIES_BYTES, "").await
+        self.fetch_json("/v1/series", SERIES_BYTES, "").await
     }
 
     /// Fetches the list of proven offences.
     pub async fn offences(&self) -> Result<ProvenOffences, ReplicaClientError> {
-        self.json("/v1/evidence", OFFENCES_BYTES, "the response is not a list of evidence: ").await
+        self.fetch_json("/v1/evidence", OFFENCES_BYTES, "the response is not a list of evidence: ").await
     }
 
     /// Fetches the proof of one offence, exactly as the replica serves it.
     pub async fn evidence(&self, digest: Digest) -> Result<String, ReplicaClientError> {
         let path = format!("/v1/evidence/{digest}");
         let body = self.get(&path, MAX_EVIDENCE_DOCUMENT_BYTES).await?;
-        String::from_utf8(body).map_err(|_| self.malformed(&path, "", &"the response is not valid UTF-8"))
+        String::from_utf8(body)
+            .map_err(|_| self.malformed_response_error(&path, "", &"the response is not valid UTF-8"))
     }
 
     /// Fetches the raw body at `path`, which may have at most `body_bytes` bytes.
@@ -260,17 +267,22 @@ impl ReplicaClient {
     }
 
     /// Fetches and parses a JSON body. A parse error starts with `prefix`.
-    async fn json<T: DeserializeOwned>(
+    async fn fetch_json<T: DeserializeOwned>(
         &self,
         path: &str,
         body_bytes: usize,
         prefix: &str,
     ) -> Result<T, ReplicaClientError> {
         let body = self.get(path, body_bytes).await?;
-        serde_json::from_slice(&body).map_err(|error| self.malformed(path, prefix, &error))
+        serde_json::from_slice(&body).map_err(|error| self.malformed_response_error(path, prefix, &error))
     }
 
-    fn malformed(&self, path: &str, prefix: &str, error: &dyn fmt::Display) -> ReplicaClientError {
+    fn malformed_response_error(
+        &self,
+        path: &str,
+        prefix: &str,
+        error: &dyn fmt::Display,
+    ) -> ReplicaClientError {
         ReplicaClientError::Malformed {
             address: format!("{}{path}", self.url),
             problem: format!("{prefix}{error}"),

@@ -54,11 +54,11 @@ async fn client(replicas: Vec<Router>, patience: Duration) -> OperatorClient {
 }
 
 /// Returns a replica that accepts every connection and never responds.
-fn silent() -> Router {
+fn unresponsive_replica() -> Router {
     Router::new().fallback(std::future::pending::<()>)
 }
 
-fn serving_root(envelope: &[u8]) -> Router {
+fn replica_serving_root(envelope: &[u8]) -> Router {
     let root: Value = serde_json::from_slice(envelope).expect("it is JSON");
     Router::new().route("/v1/roots/1", get(async move || Json(root)))
 }
@@ -71,9 +71,9 @@ fn forged_root() -> Vec<u8> {
 
 #[tokio::test]
 async fn one_replica_cannot_forge_or_delay_an_unpinned_root() {
-    let honest = || serving_root(&verified_root().envelope().to_json());
-    let liar = || serving_root(&forged_root());
-    for other in [liar(), silent(), Router::new()] {
+    let honest = || replica_serving_root(&verified_root().envelope().to_json());
+    let liar = || replica_serving_root(&forged_root());
+    for other in [liar(), unresponsive_replica(), Router::new()] {
         let client = client(vec![honest(), other, honest(), honest()], TIMEOUT).await;
         let served = client.root(|_, _| {}).await.expect("three of four serve it");
         assert_eq!(served.root, verified_root());
@@ -86,7 +86,7 @@ async fn one_replica_cannot_forge_or_delay_an_unpinned_root() {
     assert!(refused.to_string().contains("--root"), "{refused}");
 }
 
-fn stop() -> OperatorRequest {
+fn stop_request() -> OperatorRequest {
     OperatorRequest {
         v: 1,
         cluster: committee().cluster(),
@@ -101,16 +101,16 @@ fn stop() -> OperatorRequest {
 }
 
 fn envelope() -> (Envelope, Digest) {
-    (stop().sign(&operator_keys()[0]), Digest::of(&stop().to_bytes()))
+    (stop_request().sign(&operator_keys()[0]), Digest::of(&stop_request().to_bytes()))
 }
 
-fn committed(digest: Digest, number: u64) -> Value {
+fn committed_outcome_json(digest: Digest, number: u64) -> Value {
     json!({
         "digest": digest,
         "operator": "ana",
         "height": 7,
         "status": "committed",
-        "request": stop().request,
+        "request": stop_request().request,
         "heads": [{"shard": 0, "number": number}],
     })
 }
@@ -120,7 +120,7 @@ fn committed(digest: Digest, number: u64) -> Value {
 fn replica(taken: impl Fn() -> StatusCode + Clone + Send + Sync + 'static, number: Option<u64>) -> Router {
     let take = post(async move || (taken(), Json(json!({"error": "it says no"}))));
     let end = get(async move |Path(digest): Path<Digest>| match number {
-        Some(number) => Ok(Json(committed(digest, number))),
+        Some(number) => Ok(Json(committed_outcome_json(digest, number))),
         None => Err(StatusCode::NOT_FOUND),
     });
     Router::new().route("/v1/operator-requests", take).route("/v1/operator-requests/{digest}", end)
@@ -148,7 +148,7 @@ async fn a_request_is_retried_on_busy_replicas() {
             Some(12),
         )
     };
-    let client = client(vec![busy(), busy(), silent(), silent()], TIMEOUT).await;
+    let client = client(vec![busy(), busy(), unresponsive_replica(), unresponsive_replica()], TIMEOUT).await;
     let (delivered, received) = deliver(&client).await;
     assert_eq!(delivered.expect("two of four replicas are enough"), 12);
     assert!(asked.load(Ordering::Relaxed) >= 8, "each replica was retried until it accepted");
@@ -165,7 +165,7 @@ async fn one_malicious_replica_cannot_forge_reject_or_delay_an_outcome() {
         replica(|| StatusCode::ACCEPTED, Some(13)),
         replica(|| StatusCode::FORBIDDEN, None),
         replica(|| StatusCode::ACCEPTED, None),
-        silent(),
+        unresponsive_replica(),
     ];
     for liar in liars {
         let client = client(vec![liar, honest(), honest(), honest()], TIMEOUT).await;
@@ -199,8 +199,19 @@ async fn restarted_replicas_still_confirm_whether_a_request_took_effect() {
     // Two replicas report that it took effect. In the first case a third disagrees. In the second case one of
     // the two still has the block.
     for (replicas, patience) in [
-        (vec![restarted_replica(true), restarted_replica(true), silent(), restarted_replica(false)], TIMEOUT),
-        (vec![restarted_replica(true), knows(), silent(), silent()], Duration::from_secs(3)),
+        (
+            vec![
+                restarted_replica(true),
+                restarted_replica(true),
+                unresponsive_replica(),
+                restarted_replica(false),
+            ],
+            TIMEOUT,
+        ),
+        (
+            vec![restarted_replica(true), knows(), unresponsive_replica(), unresponsive_replica()],
+            Duration::from_secs(3),
+        ),
     ] {
         let client = client(replicas, patience).await;
         let delivered = client.deliver(&envelope, digest, &root, |_, _| {}).await;
@@ -211,8 +222,11 @@ async fn restarted_replicas_still_confirm_whether_a_request_took_effect() {
             Err(error) => panic!("{error}"),
         }
     }
-    let client =
-        client(vec![restarted_replica(false), restarted_replica(false), silent(), knows()], TIMEOUT).await;
+    let client = client(
+        vec![restarted_replica(false), restarted_replica(false), unresponsive_replica(), knows()],
+        TIMEOUT,
+    )
+    .await;
     let refused = client
         .deliver(&envelope, digest, &root, |_, _| {})
         .await
@@ -272,8 +286,12 @@ async fn active_stops_need_f_plus_one_matching_replicas() {
     let pool = snapshot().targets[0].target.clone();
     // A malicious replica reports a stop that no operator issued, so that resuming it would also lift a later
     // stop.
-    let replicas =
-        vec![serving(stopped(&[u64::MAX])), serving(stopped(&[5])), silent(), serving(stopped(&[5]))];
+    let replicas = vec![
+        serving(stopped(&[u64::MAX])),
+        serving(stopped(&[5])),
+        unresponsive_replica(),
+        serving(stopped(&[5])),
+    ];
     let client = client(replicas, TIMEOUT).await;
     let these = |name| TargetSelection::These([name].into());
     let in_force = client.active_stops(&these(pool.clone()), &verified_root(), |_, _| {}).await;
@@ -308,7 +326,7 @@ async fn each_refusal_of_a_root_is_reported_once() {
     let refusing = || answering(StatusCode::CONFLICT, json!({"error": "an agent is too old"}));
     let (before, envelope) =
         (verified_root(), signed_envelope(ROOT_TYPE, next_root().to_bytes(), &owner_keys()));
-    let next = VerifiedRoot::following(before.as_predecessor(), &envelope).expect("it follows");
+    let next = VerifiedRoot::verify_successor(before.as_predecessor(), &envelope).expect("it follows");
     for other in [refusing(), answering(StatusCode::OK, json!({"status": "accepted"}))] {
         let (client, mut reports) = (client(vec![refusing(), other], TIMEOUT).await, 0);
         client.submit_root(&before, &next, |_, _| reports += 1).await.expect_err("no replica queues it");
@@ -355,7 +373,7 @@ async fn heads_are_read_one_shard_at_a_time() {
         Json(json!({"heads": Vec::from_iter(head.map(|head| head.envelope().clone()))}))
     };
     let replica = || Router::new().route("/v1/heads", get(heads));
-    let client = client(vec![replica(), silent(), replica()], TIMEOUT).await;
+    let client = client(vec![replica(), unresponsive_replica(), replica()], TIMEOUT).await;
     let mark = |shard| HeadMark { shard: Shard::new(shard), number: HeadNumber::new(8) };
     for (marks, expected) in [(vec![mark(0), mark(2)], vec![0, 2]), (vec![], vec![0, 1, 2])] {
         let heads = client.await_heads(&marks, &verified_root()).await.expect("they are served");

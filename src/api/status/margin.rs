@@ -45,7 +45,7 @@ pub struct Margin {
 impl Margin {
     /// Computes the margin, given the `missing` replicas that are disconnected or not signing.
     #[must_use]
-    pub fn of(
+    pub fn compute(
         size: CommitteeSize,
         mut missing: BTreeSet<ReplicaIndex>,
         conduct: Option<&ConductOverview>,
@@ -53,7 +53,7 @@ impl Margin {
     ) -> Self {
         let replicas = conduct.map_or(&[][..], |conduct| &conduct.replicas);
         let gives_no_votes =
-            |it: &&ReplicaSummary| it.patterns.iter().any(|noted| noted.pattern.is_without_votes());
+            |it: &&ReplicaSummary| it.patterns.iter().any(|noted| noted.pattern.contributes_no_votes());
         missing.extend(replicas.iter().filter(gives_no_votes).map(|it| it.replica));
         let may_lie = |it: &&ReplicaSummary| {
             it.quarantine_left_ms > Millis::ZERO
@@ -155,9 +155,27 @@ impl fmt::Display for Margin {
             )?;
         }
         if *failures > 0 && !critical_owners.is_empty() {
-            write!(f, "; the cluster stops if one of these owners fails: {}", comma_separated(critical_owners))?;
+            write!(
+                f,
+                "; the cluster stops if one of these owners fails: {}",
+                comma_separated(critical_owners)
+            )?;
         }
         Ok(())
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Margin {
+    #[must_use]
+    pub fn of(
+        size: CommitteeSize,
+        missing: BTreeSet<ReplicaIndex>,
+        conduct: Option<&ConductOverview>,
+        operators: &Operators,
+    ) -> Self {
+        Self::compute(size, missing, conduct, operators)
     }
 }
 
@@ -213,9 +231,9 @@ mod tests {
         ];
         for (owners, missing, expected) in cases {
             let size = CommitteeSize::new(owners.len()).expect("a possible size");
-            let operators = Operators::default().with_replicas_of(owners.chars().map(String::from));
+            let operators = Operators::default().with_replica_owners(owners.chars().map(String::from));
             let missing = missing.iter().copied().map(ReplicaIndex::new).collect();
-            assert_eq!(Margin::of(size, missing, None, &operators).to_string(), expected);
+            assert_eq!(Margin::compute(size, missing, None, &operators).to_string(), expected);
         }
     }
 }

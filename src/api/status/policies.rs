@@ -75,7 +75,7 @@ impl BlockedPolicyStatus {
     /// Returns whether the policy would be unable to detect its symptom now.
     #[must_use]
     pub fn is_blind(&self) -> bool {
-        blocked_policies::is_blind(&self.by)
+        blocked_policies::prevents_detection(&self.by)
     }
 
     /// Returns the policies that had no usable data in a control cycle.
@@ -83,12 +83,12 @@ impl BlockedPolicyStatus {
     /// A template is listed instead of its instances, and only if none of them has data. Most DAGs have never
     /// failed, and that is no reason for an alert.
     pub fn without_data(report: &PlanningReport) -> impl Iterator<Item = Self> {
-        blocked_policies::without_data(report).map(Self::from)
+        blocked_policies::policies_without_data(report).map(Self::from)
     }
 
     /// Returns the policies whose plans failed so often that they are no longer retried.
-    pub fn failing(state: &ReplicatedState) -> impl Iterator<Item = Self> {
-        blocked_policies::failing(state).map(Self::from)
+    pub fn with_failing_plans(state: &ReplicatedState) -> impl Iterator<Item = Self> {
+        blocked_policies::repeatedly_failing_policies(state).map(Self::from)
     }
 }
 
@@ -115,7 +115,7 @@ pub struct RecordStatus {
 impl RecordStatus {
     /// Converts a policy's track record to its status.
     #[must_use]
-    pub fn of(policy: &str, record: &TrackRecord) -> Self {
+    pub fn from_track_record(policy: &str, record: &TrackRecord) -> Self {
         let TrackRecord { better, worse, inconclusive, failures_in_a_row: _, told: _ } = *record;
         Self { policy: policy.to_owned(), better, worse, inconclusive }
     }
@@ -132,7 +132,7 @@ impl Default for PoliciesStatus {
 impl PoliciesStatus {
     /// Returns the policy status of a replicated state.
     #[must_use]
-    pub fn of(state: &ReplicatedState) -> Self {
+    pub fn from_state(state: &ReplicatedState) -> Self {
         Self::new(state.genesis(), state.operations(), state.operators())
     }
 
@@ -140,9 +140,9 @@ impl PoliciesStatus {
     #[must_use]
     pub fn new(genesis: &Genesis, operations: &OperatorState, operators: &Operators) -> Self {
         let signatures = operations.policies();
-        let adopted = signatures.adopted();
+        let adopted = signatures.adoption();
         let signers = adopted.into_iter().flat_map(|adopted| adopted.requests.keys());
-        let waiting = signatures.waiting().filter_map(|(key, signature)| {
+        let waiting = signatures.pending_signatures().filter_map(|(key, signature)| {
             let operator = operators.by_key(key)?;
             Some(PolicySignatureStatus {
                 operator: operator.name.clone(),
@@ -165,8 +165,30 @@ impl PoliciesStatus {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl BlockedPolicyStatus {
+    pub fn failing(state: &ReplicatedState) -> impl Iterator<Item = Self> {
+        Self::with_failing_plans(state)
+    }
+
     pub fn unseeing(report: &PlanningReport) -> impl Iterator<Item = Self> {
         Self::without_data(report)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl RecordStatus {
+    #[must_use]
+    pub fn of(policy: &str, record: &TrackRecord) -> Self {
+        Self::from_track_record(policy, record)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl PoliciesStatus {
+    #[must_use]
+    pub fn of(state: &ReplicatedState) -> Self {
+        Self::from_state(state)
     }
 }
 

@@ -7,7 +7,7 @@ use strum::IntoStaticStr;
 
 use super::{NotReadyReason, SourceStatus, StatusSnapshot, TargetStatus};
 use quorate_cycle::health::{HealthInputs, HealthLevel, HealthProblem, TargetFault, UnservedTarget};
-use quorate_documents::genesis::{Parameters, some_names};
+use quorate_documents::genesis::{Parameters, format_truncated_names};
 use quorate_types::{SourceId, Utc};
 
 /// The overall service level of a replica.
@@ -46,8 +46,8 @@ impl StatusSnapshot {
     /// rest of the status. `is_settled` is false for the first few windows after a start, while it is not yet
     /// known which sources the relays forward.
     pub fn update_service_level(&mut self, parameters: &Parameters, is_settled: bool) {
-        let (level, problems) = self.facts(is_settled).assess(parameters);
-        self.without = problems.into_iter().map(describe).collect();
+        let (level, problems) = self.collect_health_inputs(is_settled).assess(parameters);
+        self.without = problems.into_iter().map(describe_problem).collect();
         self.works = match level {
             HealthLevel::Full => ServiceLevel::Full,
             HealthLevel::Degraded => ServiceLevel::Degraded,
@@ -56,7 +56,7 @@ impl StatusSnapshot {
         };
     }
 
-    fn facts(&self, is_settled: bool) -> HealthInputs<'_> {
+    fn collect_health_inputs(&self, is_settled: bool) -> HealthInputs<'_> {
         let unreachable = self.peers.iter().filter(|peer| !peer.connected);
         let not_voting = self.peers.iter().filter(|peer| peer.connected && peer.not_voting);
         let lacking = self.margin.iter().flat_map(|margin| margin.without_telemetry.keys());
@@ -69,7 +69,7 @@ impl StatusSnapshot {
             not_ready: self
                 .not_ready
                 .iter()
-                .map(|it| (it.reason.missing(), it.reason.blocks_certification()))
+                .map(|it| (it.reason.describe_missing(), it.reason.blocks_certification()))
                 .collect(),
             now: self.agreed_time_ms,
             window_lag: self.windows.lag_ms,
@@ -88,7 +88,7 @@ impl StatusSnapshot {
 }
 
 fn unserved_target(line: &TargetStatus) -> Option<UnservedTarget<'_>> {
-    let fault = TargetFault::of(
+    let fault = TargetFault::from_flags(
         line.unreadable_since_ms.is_some(),
         line.contested.is_some(),
         line.backoff_until_ms.is_some(),
@@ -111,7 +111,7 @@ fn unknown_source(status: &SourceStatus) -> Option<(&SourceId, &str)> {
 
 /// Describes what is missing. The text contains no times from this replica's own clock, so that all replicas
 /// describe a problem identically.
-fn describe(problem: HealthProblem<'_>) -> String {
+fn describe_problem(problem: HealthProblem<'_>) -> String {
     match problem {
         HealthProblem::NotReady(lacks) => lacks.to_owned(),
         HealthProblem::StaleWindows(lag) => {
@@ -129,13 +129,17 @@ fn describe(problem: HealthProblem<'_>) -> String {
             TargetFault::Contested => format!("control of {target} (something else keeps resetting it)"),
             TargetFault::BackingOff => format!("control of {target} (its plans are not applied)"),
         },
-        HealthProblem::HaltedPolicies(policies) => format!("the policy {} (halted)", some_names(policies)),
+        HealthProblem::HaltedPolicies(policies) => {
+            format!("the policy {} (halted)", format_truncated_names(policies))
+        }
         HealthProblem::MoreTargets(more) => format!("the agents or receipts of {more} more targets"),
         HealthProblem::UnknownSources(cause, sources) => {
-            format!("some samples of {} ({cause})", some_names(sources))
+            format!("some samples of {} ({cause})", format_truncated_names(sources))
         }
         HealthProblem::ReplicaWithoutTelemetry(replica) => format!("telemetry at replica {replica}"),
-        HealthProblem::BlindPolicies(policies) => format!("a usable reading for {}", some_names(policies)),
+        HealthProblem::BlindPolicies(policies) => {
+            format!("a usable reading for {}", format_truncated_names(policies))
+        }
         HealthProblem::FailingCollector(name) => format!("the collector of {name}"),
     }
 }
@@ -155,7 +159,7 @@ impl NotReadyReason {
     }
 
     /// Describes what a replica lacks for this reason.
-    const fn missing(self) -> &'static str {
+    const fn describe_missing(self) -> &'static str {
         match self {
             Self::Starting => "its journal (being read)",
             Self::CatchingUp => "the newest blocks (being fetched)",

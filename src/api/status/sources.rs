@@ -67,10 +67,10 @@ pub struct DataGapStatus {
 }
 
 impl DataGapStatus {
-    fn of(IncompleteData { cause, since, relay }: &IncompleteData) -> Self {
+    fn from_incomplete_data(IncompleteData { cause, since, relay }: &IncompleteData) -> Self {
         Self {
             cause: cause.as_str().to_owned(),
-            detail: if relay.is_some() { RELAY_IS_DOWN } else { cause.advice() }.to_owned(),
+            detail: if relay.is_some() { RELAY_IS_DOWN } else { cause.description_and_remedy() }.to_owned(),
             since_ms: *since,
             relay: relay.clone(),
         }
@@ -80,13 +80,13 @@ impl DataGapStatus {
 impl SourceStatus {
     /// Returns the status of every source that has sent data.
     #[must_use]
-    pub fn all(tally: &IngestTally) -> Vec<Self> {
-        let named = tally.by_source.iter().map(|(source, counts)| Self::of(Some(source), counts));
+    pub fn list_from_tally(tally: &IngestTally) -> Vec<Self> {
+        let named = tally.by_source.iter().map(|(source, counts)| Self::from_counts(Some(source), counts));
         let others = Some(&tally.others).filter(|others| **others != SourceCounts::default());
-        named.chain(others.map(|others| Self::of(None, others))).collect()
+        named.chain(others.map(|others| Self::from_counts(None, others))).collect()
     }
 
-    fn of(source: Option<&SourceId>, counts: &SourceCounts) -> Self {
+    fn from_counts(source: Option<&SourceId>, counts: &SourceCounts) -> Self {
         let refused = counts.refused.iter().map(|(reason, points)| (reason.to_string(), *points));
         Self {
             source: source.cloned(),
@@ -95,11 +95,11 @@ impl SourceStatus {
             over_quota: counts.over_quota,
             accepted: counts.accepted,
             refused: refused.collect(),
-            why: counts.refused_in_words(),
+            why: counts.describe_refused_points(),
             left_out: counts.left_out,
             forgotten: counts.forgotten,
             unheard: counts.unheard,
-            unknown: counts.incomplete.as_ref().map(DataGapStatus::of),
+            unknown: counts.incomplete.as_ref().map(DataGapStatus::from_incomplete_data),
         }
     }
 
@@ -111,8 +111,10 @@ impl SourceStatus {
         let Some(DataGapStatus { detail, since_ms, relay, .. }) = &self.unknown else {
             // A replica of an earlier release reports no cause.
             return self.unheard.then(|| {
-                format!("source {source}: cannot tell whether it has stopped sending: a relay that forwards it \
-                     is down or lagging")
+                format!(
+                    "source {source}: cannot tell whether it has stopped sending: a relay that forwards it \
+                     is down or lagging"
+                )
             });
         };
         let forget = relay.as_ref().map_or_else(String::new, |relay| {
@@ -121,13 +123,16 @@ impl SourceStatus {
                 relay.escape_debug()
             )
         });
-        Some(format!("source {source}: data may be missing since {}, so policies cannot tell whether it has stopped \
-             sending: {detail}{forget}", Utc(*since_ms)))
+        Some(format!(
+            "source {source}: data may be missing since {}, so policies cannot tell whether it has stopped \
+             sending: {detail}{forget}",
+            Utc(*since_ms)
+        ))
     }
 
     /// Returns a warning if at least a tenth of the source's points were rejected.
     #[must_use]
-    pub fn mostly_refused(&self) -> Option<String> {
+    pub fn rejected_points_warning(&self) -> Option<String> {
         let refused: u64 = self.refused.values().sum();
         let all = refused.saturating_add(self.accepted);
         let source = self
@@ -187,6 +192,16 @@ impl fmt::Display for QuotaLoss<'_> {
 #[doc(hidden)]
 impl SourceStatus {
     #[must_use]
+    pub fn all(tally: &IngestTally) -> Vec<Self> {
+        Self::list_from_tally(tally)
+    }
+
+    #[must_use]
+    pub fn mostly_refused(&self) -> Option<String> {
+        self.rejected_points_warning()
+    }
+
+    #[must_use]
     pub fn stopped(&self) -> Option<String> {
         self.unknown_silence_message()
     }
@@ -215,7 +230,7 @@ mod tests {
                 ..SourceCounts::default()
             };
             let source = SourceId::new("etl").expect("a valid name");
-            SourceStatus::of(Some(&source), &counts).mostly_refused()
+            SourceStatus::from_counts(Some(&source), &counts).rejected_points_warning()
         };
         let all = "source etl: 6 of 6 points were rejected since the replica started: 6 late (its clock); check \
              its clock, unless a relay was catching up";
@@ -228,13 +243,12 @@ mod tests {
     fn a_source_whose_relay_is_down_is_reported() {
         let source = SourceId::new("etl").expect("a valid name");
         let reported = |unheard| {
-            SourceStatus::of(Some(&source), &SourceCounts { unheard, ..SourceCounts::default() })
+            SourceStatus::from_counts(Some(&source), &SourceCounts { unheard, ..SourceCounts::default() })
                 .unknown_silence_message()
         };
-        assert!(
-            reported(true)
-                .is_some_and(|reported| reported.starts_with("source etl: cannot tell whether it has stopped sending: a relay"))
-        );
+        assert!(reported(true).is_some_and(|reported| {
+            reported.starts_with("source etl: cannot tell whether it has stopped sending: a relay")
+        }));
         assert_eq!(reported(false), None);
     }
 
@@ -263,7 +277,7 @@ mod tests {
         for (name, counts, _) in &rows {
             tally.by_source.insert(SourceId::new(*name).expect("a valid name"), counts.clone());
         }
-        let reported = SourceStatus::all(&tally);
+        let reported = SourceStatus::list_from_tally(&tally);
         assert_eq!(reported.len(), rows.len(), "there is no entry for other sources");
         for (name, _, words) in rows {
             let status =

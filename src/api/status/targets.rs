@@ -136,7 +136,7 @@ pub struct PendingAdviceStatus {
 impl AdviceStatus {
     /// Converts the record of a policy's shadow-mode plans to its status.
     #[must_use]
-    pub fn of(policy: &str, record: &AdviceRecord) -> Self {
+    pub fn from_record(policy: &str, record: &AdviceRecord) -> Self {
         let AdviceRecord { standing, needless, regretted, unknown } = record;
         let standing = standing.as_ref().map(|standing| PendingAdviceStatus {
             seq: standing.seq,
@@ -168,7 +168,7 @@ impl AwaitedApprovals {
     /// Returns the number of missing approvals. It is at least 1, because a fully approved plan is no longer
     /// waiting.
     #[must_use]
-    pub fn missing(&self) -> u32 {
+    pub fn missing_count(&self) -> u32 {
         let given = u32::try_from(self.approved_by.len()).unwrap_or(u32::MAX);
         self.needed.saturating_sub(given).max(1)
     }
@@ -198,4 +198,22 @@ pub struct StopStatus {
     pub counter: u64,
     /// The agreed time at which the stop took effect. Absent if there was no agreed time yet.
     pub since_ms: Option<UnixMillis>,
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl AdviceStatus {
+    #[must_use]
+    pub fn of(policy: &str, record: &AdviceRecord) -> Self {
+        Self::from_record(policy, record)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl AwaitedApprovals {
+    #[must_use]
+    pub fn missing(&self) -> u32 {
+        self.missing_count()
+    }
 }

@@ -186,7 +186,7 @@ mod tests {
     use crate::tokens::{ListedToken, Token, TokenScope};
     use quorate_types::UnixMillis;
 
-    fn listed(name: &str, token: &Token) -> ListedToken {
+    fn listed_token(name: &str, token: &Token) -> ListedToken {
         ListedToken {
             name: name.parse().expect("a valid name"),
             scopes: [TokenScope::Ingest].into(),
@@ -197,7 +197,7 @@ mod tests {
         }
     }
 
-    fn put(path: &Path, text: &str, mode: u32) {
+    fn write_file(path: &Path, text: &str, mode: u32) {
         fs::write(path, text).expect("the directory is writable");
         let directory = path.parent().expect("the file has a parent directory");
         for (path, mode) in [(directory, 0o755), (path, mode)] {
@@ -211,16 +211,16 @@ mod tests {
         let path = directory.path().join("tokens.json");
         assert!(matches!(read_tokens(&path), Err(TokenFileError::Missing(_))));
         let (one, two) = (Token::generate().expect("random"), Token::generate().expect("random"));
-        add_token(&path, listed("one", &one)).expect("it is new");
-        add_token(&path, listed("two", &two)).expect("it is new");
-        for again in [listed("one", &Token::generate().expect("random")), listed("three", &one)] {
+        add_token(&path, listed_token("one", &one)).expect("it is new");
+        add_token(&path, listed_token("two", &two)).expect("it is new");
+        for again in [listed_token("one", &Token::generate().expect("random")), listed_token("three", &one)] {
             assert!(matches!(add_token(&path, again), Err(TokenFileError::Twice { .. })));
         }
         let text = fs::read_to_string(&path).expect("it is there");
         assert!(!text.contains(one.reveal()) && text.contains(&one.digest().to_string()), "{text}");
         assert_eq!(fs::metadata(&path).expect("it is there").permissions().mode() & 0o777, 0o600);
         revoke_token(&path, &"one".parse().expect("a name")).expect("it is listed");
-        assert_eq!(read_tokens(&path).expect("the file is valid").listed(), [listed("two", &two)]);
+        assert_eq!(read_tokens(&path).expect("the file is valid").listed(), [listed_token("two", &two)]);
         let again = revoke_token(&path, &"one".parse().expect("a name"));
         assert!(matches!(again, Err(TokenFileError::Unknown { .. })));
         assert_eq!(
@@ -251,14 +251,14 @@ mod tests {
             (list(&token("x", &a)), 0o644, "chmod 600"),
         ];
         for (text, mode, words) in rows {
-            put(&path, &text, mode);
+            write_file(&path, &text, mode);
             let error = read_tokens(&path).expect_err(&text).to_string();
             assert!(error.contains(words), "{text}: {error}");
-            let new = listed("new", &Token::generate().expect("random"));
+            let new = listed_token("new", &Token::generate().expect("random"));
             add_token(&path, new).expect_err(&text);
             assert_eq!(fs::read_to_string(&path).expect("it is there"), text);
         }
-        put(&path, &list(&token("x", &a)), 0o600);
+        write_file(&path, &list(&token("x", &a)), 0o600);
         assert_eq!(read_tokens(&path).expect("the file is valid").listed().len(), 1);
     }
 }

@@ -112,7 +112,7 @@ pub struct GuardCounters([AtomicU64; Denial::ALL.len()]);
 impl GuardCounters {
     /// Returns the number of requests that were denied for this reason.
     #[must_use]
-    pub fn of(&self, denial: Denial) -> u64 {
+    pub fn denied_count(&self, denial: Denial) -> u64 {
         self.0[denial as usize].load(Relaxed)
     }
 }
@@ -143,13 +143,13 @@ impl Guard {
 
     /// Wraps the routes in the token check.
     pub fn protect(self, routes: Router) -> Router {
-        routes.layer(from_fn_with_state(self, admit))
+        routes.layer(from_fn_with_state(self, authorize_request))
     }
 }
 
-async fn admit(State(guard): State<Guard>, mut request: Request, next: Next) -> Response {
+async fn authorize_request(State(guard): State<Guard>, mut request: Request, next: Next) -> Response {
     let access = PathAccess::for_path(request.uri().path());
-    let admitted = match (access, bearer(request.headers())) {
+    let admitted = match (access, bearer_token(request.headers())) {
         (PathAccess::Open, _) => Ok(None),
         (PathAccess::Telemetry(_) | PathAccess::Needs(_), None) => Err(Denial::Missing),
         (PathAccess::Telemetry(_) | PathAccess::Needs(_), Some(token)) => {
@@ -171,18 +171,18 @@ async fn admit(State(guard): State<Guard>, mut request: Request, next: Next) -> 
         }
         Err(denial) => {
             guard.counters.0[denial as usize].fetch_add(1, Relaxed);
-            refuse(access, denial, request.headers())
+            denial_response(access, denial, request.headers())
         }
     }
 }
 
 /// Returns the token from an `Authorization: Bearer` header. The scheme is case-insensitive.
-fn bearer(headers: &HeaderMap) -> Option<&str> {
+fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-fn refuse(access: PathAccess, denial: Denial, headers: &HeaderMap) -> Response {
+fn denial_response(access: PathAccess, denial: Denial, headers: &HeaderMap) -> Response {
     let scopes: Vec<&str> = access.scopes().iter().map(|scope| scope.as_str()).collect();
     let needed = scopes.join(" or ");
     let (status, challenge, why) = match denial {
@@ -222,6 +222,15 @@ fn refuse(access: PathAccess, denial: Denial, headers: &HeaderMap) -> Response {
     response
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl GuardCounters {
+    #[must_use]
+    pub fn of(&self, denial: Denial) -> u64 {
+        self.denied_count(denial)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::{collections::BTreeSet, sync::Arc};
@@ -241,7 +250,7 @@ mod tests {
     use quorate_runtime::clock::wall_clock;
     use quorate_types::{Millis, UnixMillis};
 
-    fn listed(
+    fn listed_token(
         name: &str,
         token: &Token,
         scopes: &[TokenScope],
@@ -293,7 +302,7 @@ mod tests {
         let guarded = GuardedRouter::new();
         let scopes = [TokenScope::Ingest, TokenScope::Agent, TokenScope::Operator, TokenScope::Read];
         let secrets = scopes.map(|scope| (scope, Token::generate().expect("random")));
-        let all = secrets.iter().map(|(scope, token)| listed(scope.as_str(), token, &[*scope], None));
+        let all = secrets.iter().map(|(scope, token)| listed_token(scope.as_str(), token, &[*scope], None));
         guarded.tokens.send_replace(Tokens(all.collect()));
         let readers = [TokenScope::Agent, TokenScope::Operator, TokenScope::Read];
         let rows: Vec<(&str, &[TokenScope])> = vec![
@@ -361,8 +370,8 @@ mod tests {
         let (good, old) = (Token::generate().expect("random"), Token::generate().expect("random"));
         let now = wall_clock();
         guarded.tokens.send_replace(Tokens(vec![
-            listed("good", &good, &[TokenScope::Read], Some(now.plus(Millis::from_secs(3_600)))),
-            listed("old", &old, &[TokenScope::Read], Some(now)),
+            listed_token("good", &good, &[TokenScope::Read], Some(now.plus(Millis::from_secs(3_600)))),
+            listed_token("old", &old, &[TokenScope::Read], Some(now)),
         ]));
         let good = good.reveal().to_owned();
         let (old, cut) = (format!("Bearer {}", old.reveal()), format!("Bearer {}", &good[..good.len() - 1]));
@@ -377,12 +386,15 @@ mod tests {
             (old, Some(Denial::Expired), "has expired"),
         ];
         for (header, denial, words) in rows {
-            let before = denial.map(|denial| guarded.counters.of(denial));
+            let before = denial.map(|denial| guarded.counters.denied_count(denial));
             let (status, _, body) = guarded.send("/v1/status", &[("authorization", &header)]).await;
             let expected = if denial.is_some() { StatusCode::UNAUTHORIZED } else { StatusCode::OK };
             assert_eq!(status, expected, "{header:?}: {body}");
             assert!(body.contains(words), "{header:?}: {body}");
-            assert_eq!(before.map(|count| count + 1), denial.map(|denial| guarded.counters.of(denial)));
+            assert_eq!(
+                before.map(|count| count + 1),
+                denial.map(|denial| guarded.counters.denied_count(denial))
+            );
         }
         guarded.tokens.send_replace(Tokens::default());
         let (status, ..) = guarded.send("/v1/status", &[("authorization", &format!("Bearer {good}"))]).await;

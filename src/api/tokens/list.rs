@@ -178,7 +178,7 @@ mod tests {
         }
     }
 
-    type Row = (&'static str, &'static [TokenScope], u64, Result<(), Denial>);
+    type AdmissionCase = (&'static str, &'static [TokenScope], u64, Result<(), Denial>);
 
     #[test]
     fn a_token_is_admitted_only_with_the_scope_and_before_it_expires() {
@@ -186,7 +186,7 @@ mod tests {
             token("engine", &[TokenScope::Ingest], None),
             token("both", &[TokenScope::Agent, TokenScope::Read], Some(100)),
         ]);
-        let rows: [Row; 9] = [
+        let rows: [AdmissionCase; 9] = [
             ("engine", &[TokenScope::Ingest], 0, Ok(())),
             ("engine", &[TokenScope::Agent, TokenScope::Operator], 0, Err(Denial::WrongScope)),
             ("engine", &[], 0, Err(Denial::WrongScope)),
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_short_and_plain() {
+    fn token_names_are_limited_in_length_and_character_set() {
         for (text, good) in
             [("airflow-1.prod_eu", true), ("", false), ("a b", false), ("a\n", false), ("\u{e9}", false)]
         {

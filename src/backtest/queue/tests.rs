@@ -22,11 +22,18 @@ fn jobs_start_in_order_and_waits_past_the_bound_are_violations() {
     // minute.
     let mut queue = queue(&[(0, 70_000), (30_000, 1_000)], 1);
     queue.advance(59_999);
-    assert_eq!((queue.running(), queue.depth(), queue.account().violation_minutes), (1, 1, 0));
+    assert_eq!(
+        (queue.running_jobs(), queue.depth(), queue.cost_and_violations().violation_minutes),
+        (1, 1, 0)
+    );
     queue.advance(60_000);
-    assert_eq!(queue.account().violation_minutes, 0, "the wait has reached the bound but not exceeded it");
+    assert_eq!(
+        queue.cost_and_violations().violation_minutes,
+        0,
+        "the wait has reached the bound but not exceeded it"
+    );
     queue.advance(100_000);
-    assert_eq!((queue.account().violation_minutes, queue.totals().longest_wait_ms), (1, 40_000));
+    assert_eq!((queue.cost_and_violations().violation_minutes, queue.totals().longest_wait_ms), (1, 40_000));
     assert!(queue.is_done());
     assert_eq!((queue.totals().worker_ms, queue.totals().busy_ms), (100_000, 71_000));
 }
@@ -35,11 +42,11 @@ fn jobs_start_in_order_and_waits_past_the_bound_are_violations() {
 fn workers_are_charged_from_their_request_and_are_ready_after_start_up() {
     let mut queue = queue(&[(0, 1_000)], 0);
     queue.advance(5_000);
-    queue.order(2);
+    queue.scale_to(2);
     queue.advance(64_999);
-    assert_eq!((queue.ready(), queue.starting(), queue.running()), (0, 2, 0));
+    assert_eq!((queue.ready_workers(), queue.starting_workers(), queue.running_jobs()), (0, 2, 0));
     queue.advance(65_000);
-    assert_eq!((queue.ready(), queue.running()), (2, 1));
+    assert_eq!((queue.ready_workers(), queue.running_jobs()), (2, 1));
     assert_eq!((queue.totals().worker_ms, queue.totals().ready_ms), (120_000, 0));
 }
 
@@ -47,16 +54,16 @@ fn workers_are_charged_from_their_request_and_are_ready_after_start_up() {
 fn scaling_down_removes_starting_then_idle_then_busy_workers() {
     let mut queue = queue(&[(0, 10_000)], 2);
     queue.advance(1_000);
-    queue.order(3);
-    queue.order(2);
-    assert_eq!((queue.ready(), queue.starting()), (2, 0));
-    queue.order(0);
-    assert_eq!((queue.ready(), queue.running()), (1, 1), "the busy worker finishes its job");
-    queue.order(1);
+    queue.scale_to(3);
+    queue.scale_to(2);
+    assert_eq!((queue.ready_workers(), queue.starting_workers()), (2, 0));
+    queue.scale_to(0);
+    assert_eq!((queue.ready_workers(), queue.running_jobs()), (1, 1), "the busy worker finishes its job");
+    queue.scale_to(1);
     queue.advance(20_000);
-    assert_eq!(queue.ready(), 1, "the pool scaled up before the draining worker finished");
-    queue.order(0);
-    assert_eq!(queue.ready(), 0);
+    assert_eq!(queue.ready_workers(), 1, "the pool scaled up before the draining worker finished");
+    queue.scale_to(0);
+    assert_eq!(queue.ready_workers(), 0);
 }
 
 proptest! {
@@ -74,15 +81,15 @@ proptest! {
         for (later, workers) in orders {
             now += later;
             queue.advance(now);
-            queue.order(workers);
+            queue.scale_to(workers);
             let totals = *queue.totals();
             let due = jobs.iter().filter(|(at_ms, _)| *at_ms <= now).count() as u64;
             prop_assert_eq!(totals.arrived, due);
-            prop_assert_eq!(totals.arrived, totals.completed + queue.depth() + queue.running());
+            prop_assert_eq!(totals.arrived, totals.completed + queue.depth() + queue.running_jobs());
             prop_assert!(totals.busy_ms <= totals.ready_ms && totals.ready_ms <= totals.worker_ms);
-            prop_assert!(queue.depth() == 0 || queue.running() == queue.ready(), "no worker is idle while jobs are waiting");
+            prop_assert!(queue.depth() == 0 || queue.running_jobs() == queue.ready_workers(), "no worker is idle while jobs are waiting");
         }
-        queue.order(3);
+        queue.scale_to(3);
         queue.advance(now + 60_000 + jobs.len() as u64 * 40_000);
         prop_assert!(queue.is_done());
         let work: u64 = jobs.iter().map(|(_, work_ms)| work_ms).sum();

@@ -12,7 +12,7 @@ use quorate_consensus::{Command, Payload, limits::BATCH_BYTES};
 use quorate_consensus_io::task::ConsensusRequest;
 
 /// The size of a command's header, which holds its sequence number.
-const HEAD_BYTES: usize = 8;
+const COMMAND_HEADER_BYTES: usize = 8;
 
 pub(super) struct BenchClient {
     load: Load,
@@ -55,7 +55,7 @@ impl BenchClient {
     pub(super) async fn refill(&mut self) -> Result<(), TaskEnded> {
         let most = (BATCH_BYTES / self.load.command_bytes).max(1);
         while self.in_flight.len() < self.load.outstanding {
-            let commands = self.commands(most.min(self.load.outstanding - self.in_flight.len()));
+            let commands = self.generate_commands(most.min(self.load.outstanding - self.in_flight.len()));
             let (numbers, now) = (self.next..self.next + commands.len() as u64, Instant::now());
             self.next = numbers.end;
             self.in_flight.extend(numbers.map(|number| (number, now)));
@@ -65,13 +65,13 @@ impl BenchClient {
     }
 
     /// Generates the next `count` commands.
-    fn commands(&mut self, count: usize) -> Vec<Command> {
-        let size = self.load.command_bytes.saturating_sub(HEAD_BYTES);
+    fn generate_commands(&mut self, count: usize) -> Vec<Command> {
+        let size = self.load.command_bytes.saturating_sub(COMMAND_HEADER_BYTES);
         let bodies = self.random.bytes(count * size);
         let parts = (self.next..)
             .zip(0..count)
             .map(|(number, at)| (number.to_le_bytes(), &bodies[at * size..][..size]));
-        Command::many(&Vec::from_iter(parts)).expect("the load's commands are far below the limit")
+        Command::new_batch(&Vec::from_iter(parts)).expect("the load's commands are far below the limit")
     }
 
     /// Records the latency of the commands in a committed block.

@@ -116,7 +116,7 @@ pub async fn measure(setting: &ConsensusBenchConfig) -> Result<ConsensusBenchRes
     for replica in &mut replicas {
         let output = replica.receive(Duration::ZERO).await?;
         let BenchReplicaMessage::Listening { address } = output else {
-            return Err(replica.unexpected(&output));
+            return Err(replica.unexpected_message_error(&output));
         };
         addresses.push(address);
     }
@@ -124,7 +124,7 @@ pub async fn measure(setting: &ConsensusBenchConfig) -> Result<ConsensusBenchRes
         replica.send(&BenchDriverCommand::Meet { addresses: addresses.clone() }).await?;
     }
     for replica in &mut replicas {
-        replica.expect(&BenchReplicaMessage::Linked, Duration::ZERO).await?;
+        replica.expect_message(&BenchReplicaMessage::Linked, Duration::ZERO).await?;
     }
     if setting.one_down
         && let Some(last) = replicas.pop()
@@ -140,10 +140,12 @@ pub async fn measure(setting: &ConsensusBenchConfig) -> Result<ConsensusBenchRes
         measure_ms: millis(setting.measure),
     };
     replicas[0].send(&BenchDriverCommand::Load(load)).await?;
-    replicas[0].expect(&BenchReplicaMessage::Measuring, warm_up).await?;
+    replicas[0].expect_message(&BenchReplicaMessage::Measuring, warm_up).await?;
     let before = CounterSnapshot::take(&mut replicas).await?;
     let output = replicas[0].receive(setting.measure).await?;
-    let BenchReplicaMessage::Measured(latency) = output else { return Err(replicas[0].unexpected(&output)) };
+    let BenchReplicaMessage::Measured(latency) = output else {
+        return Err(replicas[0].unexpected_message_error(&output));
+    };
     let after = CounterSnapshot::take(&mut replicas).await?;
     for replica in replicas {
         replica.stop().await;
@@ -178,7 +180,7 @@ impl CounterSnapshot {
             peak_bytes: 0,
         };
         for replica in &mut *replicas {
-            let usage = ProcessUsage::of(replica.id)?;
+            let usage = ProcessUsage::for_process(replica.id)?;
             reading.cpu_time += usage.processor;
             reading.peak_bytes = reading.peak_bytes.max(usage.peak_bytes);
         }
@@ -186,7 +188,7 @@ impl CounterSnapshot {
             replica.send(&BenchDriverCommand::Count).await?;
             let output = replica.receive(Duration::ZERO).await?;
             let BenchReplicaMessage::Counted(counts) = output else {
-                return Err(replica.unexpected(&output));
+                return Err(replica.unexpected_message_error(&output));
             };
             reading.syncs += counts.syncs;
             reading.sent_bytes += counts.sent_bytes;
@@ -288,12 +290,16 @@ impl BenchReplicaProcess {
         serde_json::from_str(&line).map_err(|error| self.error(format!("sent an invalid message: {error}")))
     }
 
-    async fn expect(&mut self, expected: &BenchReplicaMessage, busy: Duration) -> Result<(), BenchError> {
+    async fn expect_message(
+        &mut self,
+        expected: &BenchReplicaMessage,
+        busy: Duration,
+    ) -> Result<(), BenchError> {
         let output = self.receive(busy).await?;
-        if output == *expected { Ok(()) } else { Err(self.unexpected(&output)) }
+        if output == *expected { Ok(()) } else { Err(self.unexpected_message_error(&output)) }
     }
 
-    fn unexpected(&self, output: &BenchReplicaMessage) -> BenchError {
+    fn unexpected_message_error(&self, output: &BenchReplicaMessage) -> BenchError {
         self.error(format!("sent the unexpected message {output:?}"))
     }
 

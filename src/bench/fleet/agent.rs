@@ -21,7 +21,7 @@ use tokio::{
 use super::{
     FleetBenchConfig, FleetError,
     cluster::{FleetCluster, reports_due_at},
-    load::{FleetShape, HIGH_BACKLOG, backlogs},
+    load::{FleetShape, HIGH_BACKLOG, backlog_requests},
 };
 use crate::ProcessUsage;
 use quorate_dev::ReadyInfo;
@@ -83,17 +83,18 @@ pub(super) async fn measure_agent(
     let url = format!("http://{}/{{target.pool}}", listener.local_addr().map_err(FleetError::Agent)?);
     let (engine, mut server) = (watch::Sender::<BenchEngine>::default(), JoinSet::new());
     server.spawn(axum::serve(listener, routes(engine.clone())).into_future());
-    FleetCluster::measure(setting, ("agent", 0), FleetShape::of(targets), async |fleet| {
-        let mut agent = start(&setting.folder.join("agent"), &fleet.info, &url).map_err(FleetError::Agent)?;
+    FleetCluster::measure(setting, ("agent", 0), FleetShape::with_pools(targets), async |fleet| {
+        let mut agent =
+            spawn_agent(&setting.folder.join("agent"), &fleet.info, &url).map_err(FleetError::Agent)?;
         let window = FleetCluster::next_window();
-        fleet.post(&mut backlogs(0..targets, 1, HIGH_BACKLOG), window).await?;
+        fleet.post(&mut backlog_requests(0..targets, 1, HIGH_BACKLOG), window).await?;
         let replicas = fleet.info.replicas.len();
         while fleet.events.receipts < targets * replicas
             && wall_clock() < reports_due_at(window).plus(TIMEOUT)
         {
             fleet.wait(wall_clock().plus(Millis::new(100))).await;
         }
-        let peak_bytes = ProcessUsage::of(agent.id().unwrap_or_default())?.peak_bytes;
+        let peak_bytes = ProcessUsage::for_process(agent.id().unwrap_or_default())?.peak_bytes;
         agent.kill().await.map_err(FleetError::Agent)?;
         let (engine, first_logged) = (engine.borrow(), fleet.events.first_logged.ok_or(FleetError::NoPlans)?);
         Ok(AgentCost {
@@ -108,7 +109,7 @@ pub(super) async fn measure_agent(
     .await
 }
 
-fn start(directory: &Path, cluster: &ReadyInfo, url: &str) -> io::Result<Child> {
+fn spawn_agent(directory: &Path, cluster: &ReadyInfo, url: &str) -> io::Result<Child> {
     let requests = format!(
         r#"
 read = {{ method = "GET", url = "{url}" }}

@@ -27,7 +27,7 @@ pub(super) const WINDOW: Millis = Millis::from_secs(10);
 const POSTING_PERIOD: Millis = Millis::from_secs(5);
 
 pub(super) fn parameters() -> Parameters {
-    Parameters::default_times(Rules::NEWEST, WINDOW)
+    Parameters::defaults_for_rules(Rules::NEWEST, WINDOW)
 }
 
 /// Returns the time at which the reports for a window are due. The window cannot be final before then.
@@ -123,7 +123,7 @@ impl FleetCluster {
         bodies: &mut RequestBodies,
         window: WindowIndex,
     ) -> Result<(), FleetError> {
-        let (url, requests) = (format!("{}/v1/metrics", self.info.otlp), bodies.requests());
+        let (url, requests) = (format!("{}/v1/metrics", self.info.otlp), bodies.request_count());
         for request in 0..requests {
             let time = window
                 .start(WINDOW)
@@ -138,7 +138,7 @@ impl FleetCluster {
     pub(super) fn usage(&self) -> Result<Vec<ProcessUsage>, FleetError> {
         let replicas =
             (0..self.info.replicas.len()).filter_map(|index| self.info.processes.get(&format!("r{index}")));
-        Ok(replicas.map(|process| ProcessUsage::of(*process)).collect::<Result<_, _>>()?)
+        Ok(replicas.map(|process| ProcessUsage::for_process(*process)).collect::<Result<_, _>>()?)
     }
 }
 

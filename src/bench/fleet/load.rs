@@ -7,7 +7,7 @@ use opentelemetry_proto::tonic::metrics::v1::{
     Gauge, Metric, NumberDataPoint, metric::Data, number_data_point::Value,
 };
 
-use crate::ingest::{POINTS_PER_REQUEST, RequestBodies, TIME_PLACEHOLDER, attribute, from_airflow};
+use crate::ingest::{POINTS_PER_REQUEST, RequestBodies, TIME_PLACEHOLDER, attribute, build_airflow_request};
 use quorate_types::{Digest, PublicKey};
 
 /// A backlog that triggers no policy.
@@ -28,7 +28,7 @@ pub(crate) struct FleetShape {
 }
 
 impl FleetShape {
-    pub(crate) const fn of(pools: usize) -> Self {
+    pub(crate) const fn with_pools(pools: usize) -> Self {
         Self { pools, spare: 0, policies: 1 }
     }
 
@@ -36,7 +36,8 @@ impl FleetShape {
     pub(crate) fn policy_file(self, agent: &PublicKey) -> String {
         let agent = Digest::from_bytes(agent.to_bytes());
         let targets = |(kind, count): (&str, usize)| {
-            let each: Vec<String> = (0..count).map(|pool| format!("{{ pool = {:?} }}", name(pool))).collect();
+            let each: Vec<String> =
+                (0..count).map(|pool| format!("{{ pool = {:?} }}", pool_name(pool))).collect();
             let each = each.join(",\n");
             format!(
                 r#"
@@ -73,38 +74,46 @@ mode = "act"
     }
 }
 
-pub(super) fn name(pool: usize) -> String {
+pub(super) fn pool_name(pool: usize) -> String {
     format!("p{pool:05}")
 }
 
 /// Returns requests with `queues` series for each of these pools, all with the value `backlog`.
-pub(crate) fn backlogs(pools: impl Iterator<Item = usize>, queues: usize, backlog: i64) -> RequestBodies {
-    gauges(pools, queues, || Value::AsInt(backlog))
+pub(crate) fn backlog_requests(
+    pools: impl Iterator<Item = usize>,
+    queues: usize,
+    backlog: i64,
+) -> RequestBodies {
+    gauge_requests(pools, queues, || Value::AsInt(backlog))
 }
 
-/// Returns requests with the same series as [`backlogs`], and calls `value` for each point's value.
-pub(super) fn gauges(
+/// Returns requests with the same series as [`backlog_requests`], and calls `value` for each point's value.
+pub(super) fn gauge_requests(
     pools: impl Iterator<Item = usize>,
     queues: usize,
     mut value: impl FnMut() -> Value,
 ) -> RequestBodies {
     let point = |(pool, queue): (usize, usize)| NumberDataPoint {
-        attributes: vec![attribute("pool", name(pool)), attribute("queue", format!("queue_{queue}"))],
+        attributes: vec![attribute("pool", pool_name(pool)), attribute("queue", format!("queue_{queue}"))],
         time_unix_nano: TIME_PLACEHOLDER,
         value: Some(value()),
         ..Default::default()
     };
     let points: Vec<_> =
         pools.flat_map(|pool| (0..queues).map(move |queue| (pool, queue))).map(point).collect();
-    RequestBodies::of(points.chunks(POINTS_PER_REQUEST).map(|points| {
+    RequestBodies::from_requests(points.chunks(POINTS_PER_REQUEST).map(|points| {
         let data = Some(Data::Gauge(Gauge { data_points: points.to_vec() }));
-        from_airflow(vec![Metric { name: "airflow.pool.backlog_0".to_owned(), data, ..Default::default() }])
+        build_airflow_request(vec![Metric {
+            name: "airflow.pool.backlog_0".to_owned(),
+            data,
+            ..Default::default()
+        }])
     }))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{FleetShape, LOW_BACKLOG, POINTS_PER_REQUEST, RequestBodies, backlogs};
+    use super::{FleetShape, LOW_BACKLOG, POINTS_PER_REQUEST, RequestBodies, backlog_requests};
     use crate::ingest::PROTOBUF;
     use quorate_config::{GenesisDefaults, PolicyFile};
     use quorate_documents::{fixtures::agent_key, rules::Rules};
@@ -125,8 +134,10 @@ mod tests {
             .genesis(&completion)
             .expect("it is complete");
         assert_eq!((genesis.targets.len(), genesis.policies.len()), (5, 6));
-        let (selection, mut bodies) =
-            (SeriesSelection::of(&genesis), backlogs(0..3, 2, LOW_BACKLOG).concat(RequestBodies::many(1)));
+        let (selection, mut bodies) = (
+            SeriesSelection::from_genesis(&genesis),
+            backlog_requests(0..3, 2, LOW_BACKLOG).concat(RequestBodies::with_request_count(1)),
+        );
         let counts = [0, 1].map(|request| {
             let batch = otlp::decode(
                 bodies.body_at(request, UnixMillis::new(1_800_000_000_000)),

@@ -155,7 +155,7 @@ pub async fn measure(
     setting: &FleetBenchConfig,
     mut show: impl FnMut(&FleetBenchResults),
 ) -> Result<(), FleetError> {
-    let (targets, shape) = (setting.targets, FleetShape::of(setting.targets));
+    let (targets, shape) = (setting.targets, FleetShape::with_pools(setting.targets));
     let twice = setting.rows.contains(&FleetScenario::Twice);
     let asked = |row| twice || setting.rows.contains(&row);
     let steady = async |is_asked: bool, index, shape, queues| match is_asked {

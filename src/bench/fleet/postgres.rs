@@ -12,7 +12,7 @@ use sqlx::{Connection as _, PgConnection};
 use super::{
     FleetBenchConfig, FleetError,
     cluster::{FleetCluster, WINDOW},
-    load::{FleetShape, gauges},
+    load::{FleetShape, gauge_requests},
 };
 use crate::random::BenchRng;
 use quorate_documents::rules::Rules;
@@ -47,7 +47,7 @@ pub(super) async fn measure_growth(setting: &FleetBenchConfig) -> Result<Databas
     // The values stay below the policy's threshold.
     let mut value =
         || Value::AsDouble(-f64::from(u32::try_from(random.next() >> 32).expect("32 bits")) / 4_297.0);
-    FleetCluster::measure(setting, ("postgres", 0), FleetShape::of(setting.targets), async |fleet| {
+    FleetCluster::measure(setting, ("postgres", 0), FleetShape::with_pools(setting.targets), async |fleet| {
         let mut database = PgConnection::connect(&fleet.info.databases[0]).await?;
         let first = FleetCluster::next_window().index();
         let last = first + u64::from(setting.windows);
@@ -55,7 +55,7 @@ pub(super) async fn measure_growth(setting: &FleetBenchConfig) -> Result<Databas
         let (mut sizes, mut next) = (Vec::new(), first);
         while sizes.last().is_none_or(|(window, _)| *window < last) {
             if next <= last && wall_clock() >= WindowIndex::new(next).start(WINDOW) {
-                let mut sample = || gauges(0..setting.targets, QUEUES, &mut value);
+                let mut sample = || gauge_requests(0..setting.targets, QUEUES, &mut value);
                 fleet.post(&mut sample().concat(sample()), WindowIndex::new(next)).await?;
                 next += 1;
             }

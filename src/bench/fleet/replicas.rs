@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::{
     FleetBenchConfig, FleetError,
     cluster::{FleetCluster, FleetEvents, WINDOW, parameters, reports_due_at},
-    load::{FleetShape, HIGH_BACKLOG, LOW_BACKLOG, backlogs},
+    load::{FleetShape, HIGH_BACKLOG, LOW_BACKLOG, backlog_requests},
 };
 use crate::{
     ProcessUsage,
@@ -67,11 +67,8 @@ pub(super) async fn measure_steady_state(
     queues: usize,
 ) -> Result<ReplicaCost, FleetError> {
     let (named, posted) = series_counts(shape.pools, queues);
-    let mut bodies = RequestBodies::many((posted - named) / POINTS_PER_REQUEST).concat(backlogs(
-        0..shape.pools,
-        queues,
-        LOW_BACKLOG,
-    ));
+    let mut bodies = RequestBodies::with_request_count((posted - named) / POINTS_PER_REQUEST)
+        .concat(backlog_requests(0..shape.pools, queues, LOW_BACKLOG));
     FleetCluster::measure(setting, place, shape, async |fleet| {
         // A window is analyzed during the next one, and the first window with series costs more than later
         // ones.
@@ -123,7 +120,7 @@ pub(super) async fn measure_burst(
 ) -> Result<PlanBurstResults, FleetError> {
     let (window, plans, replicas) =
         (FleetCluster::next_window(), pools.clone().count(), fleet.info.replicas.len());
-    fleet.post(&mut backlogs(pools, 1, HIGH_BACKLOG), window).await?;
+    fleet.post(&mut backlog_requests(pools, 1, HIGH_BACKLOG), window).await?;
     let due = reports_due_at(window);
     fleet.wait(due).await;
     fleet.events = FleetEvents::default();

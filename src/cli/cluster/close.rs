@@ -7,7 +7,7 @@ use std::{fmt, path::Path};
 
 use serde::Serialize;
 
-use super::draft::{failure, new_draft};
+use super::draft::{draft_failure, new_draft};
 use crate::{ExitCode, Failure, output::CliOutput, services::run};
 use quorate_config::{ReplicaFlags, draft::Draft};
 use quorate_replica::Membership;
@@ -43,7 +43,7 @@ pub(crate) fn close(
     let rules = member.root.root().rules.unwrap_or(member.genesis.rules.number());
     let mut draft = draft.unwrap_or_else(|| new_draft(&member.root, &member.addresses(&config), Some(rules)));
     draft.close(&closing, &member.root);
-    draft.write(file).map_err(failure)?;
+    draft.write(file).map_err(draft_failure)?;
     let (replica, height) = (closing.vote.voter.to_string(), closing.vote.checkpoint.height);
     output.event(&EpochClosedEvent { epoch, replica, height, file: file.display().to_string() })?;
     Ok(ExitCode::Done)

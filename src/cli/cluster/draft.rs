@@ -86,17 +86,17 @@ pub fn run(arguments: &DraftArgs, output: CliOutput) -> Result<ExitCode, Failure
     let operators = arguments.operator.iter().map(|(name, key)| (KeyRole::Operator, name.as_str(), key));
     for (role, name, key) in owner.chain(replicas).chain(operators) {
         let key = read_secret_key(key).map_err(Failure::refused)?;
-        draft.add(party, role, name, &key).map_err(failure)?;
+        draft.add(party, role, name, &key).map_err(draft_failure)?;
     }
     if let Some(file) = &arguments.policy {
         let policies = PolicyFile::read(file).map_err(Failure::configuration)?;
         check_parameters(policies.parameters()).map_err(Failure::configuration)?;
         let agents = read_agent_keys(&arguments.agent, &policies)?;
         let completion = GenesisDefaults { agents, owner: arguments.party.clone(), rules: Rules::NEWEST };
-        draft.set_policies(&policies, &completion).map_err(failure)?;
+        draft.set_policies(&policies, &completion).map_err(draft_failure)?;
     }
-    draft.write(&arguments.file).map_err(failure)?;
-    output.event(&DraftWrittenEvent::of(&arguments.file, &draft))?;
+    draft.write(&arguments.file).map_err(draft_failure)?;
+    output.event(&DraftWrittenEvent::from_draft(&arguments.file, &draft))?;
     Ok(ExitCode::Done)
 }
 
@@ -125,13 +125,13 @@ fn read_agent_keys(
 /// Creates a draft of the next root with the same members as `root`. `rules` is the current rules version,
 /// which a cluster's first root does not record.
 pub(crate) fn new_draft(root: &VerifiedRoot, addresses: &[String], rules: Option<u32>) -> Draft {
-    let mut draft = Draft::of(root.root(), addresses, wall_clock().plus(ROOT_LIFETIME));
+    let mut draft = Draft::from_root(root.root(), addresses, wall_clock().plus(ROOT_LIFETIME));
     draft.set_rules(Draft::default_rules(rules));
     draft
 }
 
 /// Converts a [`DraftError`] into a [`Failure`] with the matching exit code.
-pub(crate) fn failure(error: DraftError) -> Failure {
+pub(crate) fn draft_failure(error: DraftError) -> Failure {
     match &error {
         DraftError::Io { .. } => Failure::failed(error),
         DraftError::Name(_) | DraftError::Address(_) => Failure::usage(error),
@@ -140,10 +140,10 @@ pub(crate) fn failure(error: DraftError) -> Failure {
                 "pass --agent {target}=KEY.pub; create the key with `quorate key new` on the agent's \
                      machine"
             );
-            Failure::configuration(error).next(next)
+            Failure::configuration(error).with_hint(next)
         }
         DraftError::Incomplete(IncompleteTarget::Owner(_)) => Failure::configuration(error)
-            .next("pass --party NAME to make that party the owner of all targets that have no owner"),
+            .with_hint("pass --party NAME to make that party the owner of all targets that have no owner"),
         DraftError::File(_)
         | DraftError::Quotes
         | DraftError::Interval(_)
@@ -173,7 +173,7 @@ struct DraftWrittenEvent {
 }
 
 impl DraftWrittenEvent {
-    fn of(file: &Path, draft: &Draft) -> Self {
+    fn from_draft(file: &Path, draft: &Draft) -> Self {
         let is_next = draft.is_next();
         let missing = draft
             .root()

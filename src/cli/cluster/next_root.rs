@@ -21,7 +21,7 @@ use self::{
 };
 use super::{
     close,
-    draft::{failure, new_draft},
+    draft::{draft_failure, new_draft},
 };
 use crate::{
     ExitCode, Failure,
@@ -31,7 +31,7 @@ use crate::{
         protocol,
         roots::predicted_refusal,
         runtime::run_async,
-        signing::{parse_fingerprint, read_draft, refused, sign_into},
+        signing::{add_signature_to_file, file_refusal, parse_fingerprint, read_draft},
     },
     output::CliOutput,
 };
@@ -201,7 +201,7 @@ pub(crate) fn run(command: MembershipCommand, output: CliOutput) -> Result<ExitC
         MembershipCommand::Show { replicas } => {
             let (root, around) = run_async(fetch_root_and_peers(replicas, output))?;
             output.event(&MembershipReport {
-                committee: CommitteeSummary::of(root.root(), &around.addresses),
+                committee: CommitteeSummary::from_root(root.root(), &around.addresses),
                 unheard: around.unheard,
             })?;
             Ok(ExitCode::Done)
@@ -222,15 +222,15 @@ pub(crate) fn run(command: MembershipCommand, output: CliOutput) -> Result<ExitC
                     check_rules(rules, current.rules).map_err(Failure::usage)?;
                     draft.set_rules(rules);
                 }
-                draft.write(&file).map_err(failure)?;
+                draft.write(&file).map_err(draft_failure)?;
             }
             propose(&file, current, output)
         }
         MembershipCommand::Remove { file, old, after, replicas } => {
             let current = load_current_epoch(drafted_rules(&file), after.as_deref(), replicas, output)?;
             let mut draft = read_or_create_draft(&file, &current)?;
-            draft.remove(replica_key(&old, &current.root)?).map_err(failure)?;
-            draft.write(&file).map_err(failure)?;
+            draft.remove(replica_key(&old, &current.root)?).map_err(draft_failure)?;
+            draft.write(&file).map_err(draft_failure)?;
             propose(&file, current, output)
         }
         MembershipCommand::Replace { file, old, with: (address, key), after, replicas } => {
@@ -238,8 +238,8 @@ pub(crate) fn run(command: MembershipCommand, output: CliOutput) -> Result<ExitC
             let lost = replica_key(&old, &current.root)?;
             let mut draft = read_or_create_draft(&file, &current)?;
             let key = read_secret_key(&key).map_err(Failure::refused)?;
-            draft.replace(lost, &address, &key).map_err(failure)?;
-            draft.write(&file).map_err(failure)?;
+            draft.replace(lost, &address, &key).map_err(draft_failure)?;
+            draft.write(&file).map_err(draft_failure)?;
             propose(&file, current, output)
         }
         MembershipCommand::Sign { draft, after, owner_key, root, fingerprint } => {
@@ -264,14 +264,17 @@ pub(crate) fn sign(
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     let before = read_root(after)?;
-    let next = read_draft(draft)?.next(&before).map_err(failure)?;
+    let next = read_draft(draft)?.next_root(&before).map_err(draft_failure)?;
     if let Some(why) = predicted_refusal(&before, &next) {
-        return Err(refused(draft, why).next("change the draft, and run `quorate cluster propose` again"));
+        return Err(
+            file_refusal(draft, why).with_hint("change the draft, and run `quorate cluster propose` again")
+        );
     }
-    let envelope = sign_into(root, &next, fingerprint, |earlier| {
+    let envelope = add_signature_to_file(root, &next, fingerprint, |earlier| {
         let key = read_secret_key(owner_key).map_err(Failure::refused)?;
-        next.sign_after(before.as_predecessor(), earlier, &key).map_err(|error| refused(root, error))
+        next.sign_as_successor(before.as_predecessor(), earlier, &key)
+            .map_err(|error| file_refusal(root, error))
     })?;
-    output.event(&RootSigningProgress::of(root, &before, &next, &envelope))?;
+    output.event(&RootSigningProgress::new(root, &before, &next, &envelope))?;
     Ok(ExitCode::Done)
 }

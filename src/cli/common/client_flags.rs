@@ -23,7 +23,7 @@ pub struct ClientFlags {
 
 impl ClientFlags {
     /// Fills in unset flags with the values from a configuration file.
-    pub(crate) fn or(self, ca: Option<PathBuf>, token_file: Option<PathBuf>) -> Self {
+    pub(crate) fn with_defaults(self, ca: Option<PathBuf>, token_file: Option<PathBuf>) -> Self {
         Self { ca: self.ca.or(ca), token_file: self.token_file.or(token_file) }
     }
 
@@ -38,7 +38,7 @@ impl ClientFlags {
             token_file: self.token_file.clone(),
             ..ClientSettings::default()
         };
-        let client = HttpClient::with(&settings).map_err(Failure::configuration)?;
+        let client = HttpClient::from_settings(&settings).map_err(Failure::configuration)?;
         for address in addresses {
             client.check(address).map_err(|error: HttpError| Failure::usage(error))?;
         }
@@ -46,7 +46,7 @@ impl ClientFlags {
     }
 
     /// Creates a client for one replica. Fails as [`Self::client`] does.
-    pub(crate) fn replica(&self, url: &str) -> Result<ReplicaClient, Failure> {
+    pub(crate) fn replica_client(&self, url: &str) -> Result<ReplicaClient, Failure> {
         Ok(ReplicaClient::new(self.client(&[url.to_owned()])?, url))
     }
 }

@@ -23,7 +23,7 @@ pub(crate) fn first_replica(listed: &str) -> Result<String, std::convert::Infall
 }
 
 /// Parses a target name given on the command line.
-pub(crate) fn target(name: &str) -> Result<TargetId, String> {
+pub(crate) fn parse_target(name: &str) -> Result<TargetId, String> {
     TargetId::new(name).map_err(|error| error.to_string())
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn target(name: &str) -> Result<TargetId, String> {
 /// Returns [`Failure`] with code 1 if the file cannot be read, and 4 if it does not contain a valid root.
 pub(crate) fn read_root(path: &Path) -> Result<VerifiedRoot, Failure> {
     let refused = |error| Failure::refused(anyhow::anyhow!("{}: {error}", path.display()));
-    VerifiedRoot::pinned(&read_envelope(path)?).map_err(refused)
+    VerifiedRoot::verify_pinned(&read_envelope(path)?).map_err(refused)
 }
 
 /// Reads the file of a signed document.

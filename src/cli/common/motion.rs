@@ -27,7 +27,7 @@ pub(crate) fn find_pending_motion(
         return Err(Failure::refused(anyhow::anyhow!(
             "new evidence against {replica} has cancelled the operators' vote to lift its quarantine"
         ))
-        .next(format!("inspect the evidence with `quorate replica show {replica}`")));
+        .with_hint(format!("inspect the evidence with `quorate replica show {replica}`")));
     }
     Ok(open)
 }
@@ -45,7 +45,7 @@ pub(crate) struct MotionSignedEvent {
 }
 
 impl MotionSignedEvent {
-    pub(crate) fn of(motion: Motion, request: Digest, open: Option<OpenMotion>) -> Self {
+    pub(crate) fn new(motion: Motion, request: Digest, open: Option<OpenMotion>) -> Self {
         let (signed_for, missing) =
             open.map(|open| (Vec::from_iter(open.signed_for), open.missing)).unwrap_or_default();
         Self { motion, request, signed_for, missing }

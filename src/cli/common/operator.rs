@@ -10,7 +10,7 @@ use serde::Serialize;
 use std::{collections::BTreeMap, fmt, path::PathBuf, time::Duration};
 
 use super::{
-    cluster::{DEV_REPLICAS, read_root, target},
+    cluster::{DEV_REPLICAS, parse_target, read_root},
     motion::find_pending_motion,
     text::mode_name,
 };
@@ -77,7 +77,7 @@ pub(crate) struct OperatorArguments {
 #[group(required = true, multiple = false, id = "which")]
 pub(crate) struct TargetArguments {
     /// A target's name; repeat for each target
-    #[arg(long = "target", value_name = "NAME", value_parser = target)]
+    #[arg(long = "target", value_name = "NAME", value_parser = parse_target)]
     targets: Vec<TargetId>,
     /// Select all targets; for `resume`, all targets that this operator may resume
     #[arg(long)]
@@ -118,7 +118,8 @@ impl ClusterConnection {
         let (root, served_by) = match root {
             Some(path) => (read_root(&path)?, None),
             None => {
-                let ServedRoot { root, served_by } = client.root(progress(output)).await.map_err(failure)?;
+                let ServedRoot { root, served_by } =
+                    client.root(progress_callback(output)).await.map_err(operator_client_failure)?;
                 (root, Some(served_by))
             }
         };
@@ -133,18 +134,18 @@ impl ClusterConnection {
     /// # Errors
     /// Returns [`Failure`] with code 1 if the replicas do not agree in time, and 4 if the cluster runs
     /// rules 1.
-    pub(crate) async fn conduct(
+    pub(crate) async fn await_conduct_overview(
         &self,
         is_awaited: impl Fn(&ConductOverview) -> bool,
     ) -> Result<(ConductOverview, Vec<StatusSnapshot>), Failure> {
         let (overview, output) = self
             .client
-            .conduct_summary(&self.root, is_awaited, progress(self.output))
+            .conduct_summary(&self.root, is_awaited, progress_callback(self.output))
             .await
-            .map_err(failure)?;
+            .map_err(operator_client_failure)?;
         let too_old = || {
             Failure::refused(anyhow::anyhow!("this cluster runs rules 1, which do not track replica conduct"))
-                .next("start an epoch with rules 2: `quorate cluster propose --help`")
+                .with_hint("start an epoch with rules 2: `quorate cluster propose --help`")
         };
         Ok((overview.ok_or_else(too_old)?, output))
     }
@@ -154,11 +155,14 @@ impl ClusterConnection {
     ///
     /// # Errors
     /// Returns [`Failure`] with code 1 if the replicas do not agree in time.
-    pub(crate) async fn policies(
+    pub(crate) async fn await_policies(
         &self,
         is_awaited: impl Fn(&ServedPolicies) -> bool,
     ) -> Result<ServedPolicies, Failure> {
-        self.client.policies(&self.root, is_awaited, progress(self.output)).await.map_err(failure)
+        self.client
+            .policies(&self.root, is_awaited, progress_callback(self.output))
+            .await
+            .map_err(operator_client_failure)
     }
 }
 
@@ -181,10 +185,12 @@ impl OperatorSession {
         let key = read_secret_key(&operator_key).map_err(Failure::refused)?;
         let replicas = ClusterConnection::open(replicas, output).await?;
         if replicas.root.operators().by_key(key.public().id()).is_none() {
-            let error =
-                anyhow::anyhow!("{}: this key does not belong to any operator listed in the root", operator_key.display());
+            let error = anyhow::anyhow!(
+                "{}: this key does not belong to any operator listed in the root",
+                operator_key.display()
+            );
             return Err(
-                Failure::refused(error).next(
+                Failure::refused(error).with_hint(
                     "check that the root is this cluster's; `quorate init` writes its operators' keys to DIR/operators",
                 )
             );
@@ -209,7 +215,10 @@ impl OperatorSession {
     /// Returns [`Failure`] with code 4 if a target is unknown, and 1 if the replicas do not agree in time.
     pub(crate) async fn show_active_stops(&self, targets: &TargetSelection) -> Result<ActiveStops, Failure> {
         let ClusterConnection { client, root, .. } = &self.replicas;
-        let in_force = client.active_stops(targets, root, progress(self.output)).await.map_err(failure)?;
+        let in_force = client
+            .active_stops(targets, root, progress_callback(self.output))
+            .await
+            .map_err(operator_client_failure)?;
         let (asked, confirmed_by) = (client.replica_count(), in_force.said_by);
         if !in_force.stops.values().all(Vec::is_empty) {
             self.output.event(&ActiveStopsEvent { asked, said_by: confirmed_by, stops: &in_force.stops })?;
@@ -232,9 +241,9 @@ impl OperatorSession {
         let (signed, committed) = self.commit(OperatorAction::Conduct { motion: motion.clone() }).await?;
         let ClusterConnection { client, root, .. } = &self.replicas;
         let overview = client
-            .conduct_after(root, (self.key.public().id(), signed.counter), progress(self.output))
+            .conduct_after(root, (self.key.public().id(), signed.counter), progress_callback(self.output))
             .await
-            .map_err(failure)?;
+            .map_err(operator_client_failure)?;
         Ok((committed.outcome.digest, find_pending_motion(&motion, overview.motions, &overview.replicas)?))
     }
 
@@ -243,15 +252,22 @@ impl OperatorSession {
     /// # Errors
     /// Returns [`Failure`] with code 1 if the replicas do not agree in time.
     pub(crate) async fn plans_awaiting_approval(&self) -> Result<Vec<AwaitingPlan>, Failure> {
-        self.replicas.client.awaiting_plans(&self.replicas.root, progress(self.output)).await.map_err(failure)
+        self.replicas
+            .client
+            .awaiting_plans(&self.replicas.root, progress_callback(self.output))
+            .await
+            .map_err(operator_client_failure)
     }
 
     /// Fetches and verifies a plan that is waiting for approval.
     ///
     /// # Errors
     /// Returns [`Failure`] with code 1 if no replica serves the plan.
-    pub(crate) async fn plan(&self, awaiting: &AwaitingPlan) -> Result<Certified<Plan>, Failure> {
-        self.replicas.client.plan(awaiting, &self.replicas.roots).await.map_err(failure)
+    pub(crate) async fn fetch_pending_plan(
+        &self,
+        awaiting: &AwaitingPlan,
+    ) -> Result<Certified<Plan>, Failure> {
+        self.replicas.client.plan(awaiting, &self.replicas.roots).await.map_err(operator_client_failure)
     }
 
     /// Signs the request, sends it to all replicas, then waits for the result and prints it.
@@ -266,12 +282,14 @@ impl OperatorSession {
             // The request was committed earlier, and the head that followed it is unknown, so show no head.
             _ if matches!(committed.outcome.outcome, RequestEffect::OrderedBefore { .. }) => Vec::new(),
             OperatorAction::Stop { targets, .. } | OperatorAction::Resume { targets, .. } => {
-                let heads = client.await_heads(&committed.marks, root).await.map_err(failure)?;
-                target_lines(&heads, targets)
+                let heads =
+                    client.await_heads(&committed.marks, root).await.map_err(operator_client_failure)?;
+                target_mode_lines(&heads, targets)
             }
             OperatorAction::Approve { target, .. } | OperatorAction::Reject { target, .. } => {
-                let heads = client.await_heads(&committed.marks, root).await.map_err(failure)?;
-                target_lines(&heads, &TargetSelection::These([target.clone()].into()))
+                let heads =
+                    client.await_heads(&committed.marks, root).await.map_err(operator_client_failure)?;
+                target_mode_lines(&heads, &TargetSelection::These([target.clone()].into()))
             }
             OperatorAction::BindAgent { .. }
             | OperatorAction::UnbindAgent { .. }
@@ -298,7 +316,7 @@ impl OperatorSession {
 }
 
 /// Returns a callback that prints each replica's response as progress. The responses are informational only.
-pub(crate) fn progress(output: CliOutput) -> impl FnMut(&str, &SubmitResponse) {
+pub(crate) fn progress_callback(output: CliOutput) -> impl FnMut(&str, &SubmitResponse) {
     let mut reported = None;
     move |replica, text| {
         // Ignore write errors here. Printing the final result reports a closed output.
@@ -316,17 +334,17 @@ pub(crate) fn progress(output: CliOutput) -> impl FnMut(&str, &SubmitResponse) {
     }
 }
 
-pub(crate) fn failure(error: OperatorClientError) -> Failure {
+pub(crate) fn operator_client_failure(error: OperatorClientError) -> Failure {
     match &error {
         OperatorClientError::Root(_) => Failure::failed(error),
         OperatorClientError::Unanswered(_)
         | OperatorClientError::NoAgreement { .. }
         | OperatorClientError::NoPlan(_) => {
-            Failure::failed(error).next("see which replicas answer with `quorate status --replica URL`")
+            Failure::failed(error).with_hint("see which replicas answer with `quorate status --replica URL`")
         }
         OperatorClientError::Refused(_) | OperatorClientError::UnknownTarget(_) => Failure::refused(error),
         OperatorClientError::NotCommitted { .. } | OperatorClientError::NoHead => Failure::failed(error)
-            .next(
+            .with_hint(
                 "without a quorum the cluster commits nothing, and agents stop applying plans once \
                      their newest head is stale; check `quorate status`, then retry the request, which is \
                      safe",
@@ -334,7 +352,7 @@ pub(crate) fn failure(error: OperatorClientError) -> Failure {
     }
 }
 
-fn target_lines(heads: &[Certified<Head>], targets: &TargetSelection) -> Vec<TargetModeLine> {
+fn target_mode_lines(heads: &[Certified<Head>], targets: &TargetSelection) -> Vec<TargetModeLine> {
     let mut lines = Vec::new();
     for head in heads {
         let Head { shard, number, time, targets: entries, .. } = head.document();

@@ -29,7 +29,7 @@ pub(crate) struct RootFiles {
 
 impl RootFiles {
     #[cfg(test)]
-    pub(crate) const fn pinned(root: PathBuf) -> Self {
+    pub(crate) const fn from_pinned_root(root: PathBuf) -> Self {
         Self { root, next_root: Vec::new() }
     }
 
@@ -47,9 +47,12 @@ impl RootFiles {
                 continue;
             }
             let bytes = read_envelope(path)?;
-            let added =
-                if committee.epoch() < pinned_epoch { roots.precede(&bytes) } else { roots.follow(&bytes) };
-            added.map_err(|error| refused(path, error))?;
+            let added = if committee.epoch() < pinned_epoch {
+                roots.prepend_predecessor(&bytes)
+            } else {
+                roots.append_successor(&bytes)
+            };
+            added.map_err(|error| file_refusal(path, error))?;
         }
         Ok(roots)
     }
@@ -61,10 +64,11 @@ pub(crate) fn verify_in_any_epoch<T, E: fmt::Display>(
     path: &Path,
     verify: impl Fn(&Committee) -> Result<T, E>,
 ) -> Result<T, Failure> {
-    let earlier = |error| roots.former().iter().find_map(|root| verify(root.committee()).ok()).ok_or(error);
+    let earlier =
+        |error| roots.earlier_roots().iter().find_map(|root| verify(root.committee()).ok()).ok_or(error);
     verify(roots.newest().committee())
         .or_else(earlier)
-        .map_err(|error| refused(path, error).next(missing_roots_hint(roots)))
+        .map_err(|error| file_refusal(path, error).with_hint(missing_roots_hint(roots)))
 }
 
 /// Returns the hint to print if a document does not verify against any of these roots.
@@ -86,12 +90,12 @@ pub(crate) async fn fetch_chain(replica: &ReplicaClient, pinned: VerifiedRoot) -
     loop {
         let epoch = roots.newest().committee().epoch().next();
         let Some(next) = replica.root(epoch).await? else { break };
-        roots.follow(&next).map_err(|error| refused(epoch, error))?;
+        roots.append_successor(&next).map_err(|error| refused(epoch, error))?;
     }
     while let Some(epoch) = roots.oldest().committee().epoch().previous().filter(|it| *it > Epoch::ZERO)
         && let Some(earlier) = replica.root(epoch).await?
     {
-        roots.precede(&earlier).map_err(|error| refused(epoch, error))?;
+        roots.prepend_predecessor(&earlier).map_err(|error| refused(epoch, error))?;
     }
     Ok(roots)
 }
@@ -105,11 +109,11 @@ pub(crate) fn expiry_warning(root: &Root) -> Option<String> {
 /// Returns the reason why the replicas would refuse `next` as the successor of `before`. Only offline checks
 /// are run.
 pub(crate) fn predicted_refusal(before: &VerifiedRoot, next: &Root) -> Option<String> {
-    let (committee, _) = next.check_after(before.as_predecessor()).ok()?;
+    let (committee, _) = next.check_as_successor(before.as_predecessor()).ok()?;
     let refusal = check_succession(before.committee(), &committee, next, Some(wall_clock())).err()?;
     Some(format!("the replicas would refuse this root: {refusal}"))
 }
 
-fn refused(path: &Path, error: impl fmt::Display) -> Failure {
+fn file_refusal(path: &Path, error: impl fmt::Display) -> Failure {
     Failure::refused(anyhow::anyhow!("{}: {error}", path.display()))
 }

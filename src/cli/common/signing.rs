@@ -26,7 +26,7 @@ const FINGERPRINT_DIGITS: usize = 32;
 
 /// Checks that the root matches the fingerprint that the owner entered, then adds the owner's signature to
 /// those already in `file`.
-pub(crate) fn sign_into(
+pub(crate) fn add_signature_to_file(
     file: &Path,
     root: &Root,
     fingerprint: &str,
@@ -39,16 +39,15 @@ pub(crate) fn sign_into(
             format_fingerprint(&own)
         );
         return Err(Failure::refused(error)
-            .next("review the changes to the draft, then compare the fingerprint again"));
+            .with_hint("review the changes to the draft, then compare the fingerprint again"));
     }
     if let Some(why) = expiry_warning(root) {
-        return Err(
-            refused(file, why).next("set a later `expires` in the draft, and compare the fingerprint again")
-        );
+        return Err(file_refusal(file, why)
+            .with_hint("set a later `expires` in the draft, and compare the fingerprint again"));
     }
     let earlier = match fs::read(file) {
         Ok(bytes) => {
-            Some(Envelope::from_json(&text_file::to_utf8(bytes)).map_err(|error| refused(file, error))?)
+            Some(Envelope::from_json(&text_file::to_utf8(bytes)).map_err(|error| file_refusal(file, error))?)
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => {
@@ -66,7 +65,7 @@ pub(crate) fn read_draft(file: &Path) -> Result<Draft, Failure> {
     draft.ok_or_else(|| Failure::failed(anyhow::anyhow!("{}: there is no such file", file.display())))
 }
 
-pub(crate) fn refused(file: &Path, error: impl fmt::Display) -> Failure {
+pub(crate) fn file_refusal(file: &Path, error: impl fmt::Display) -> Failure {
     Failure::refused(anyhow::anyhow!("{}: {error}", file.display()))
 }
 

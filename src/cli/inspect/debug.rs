@@ -87,7 +87,7 @@ struct BundleArguments {
 /// Returns [`Failure`] if the output directory cannot be created, or a file cannot be read or written.
 pub fn run(arguments: DebugArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let DebugCommand::Bundle(arguments) = arguments.what;
-    run_async(bundle(arguments, output))
+    run_async(write_debug_bundle(arguments, output))
 }
 
 #[derive(Debug, Serialize)]
@@ -106,7 +106,7 @@ impl std::fmt::Display for BundleWrittenEvent {
     }
 }
 
-async fn bundle(arguments: BundleArguments, output: CliOutput) -> Result<ExitCode, Failure> {
+async fn write_debug_bundle(arguments: BundleArguments, output: CliOutput) -> Result<ExitCode, Failure> {
     let BundleArguments { out: directory, config, logs, replicas, reach } = arguments;
     let client = reach.client(&replicas)?;
     let unusable = |path: &Path, error: std::io::Error| {
@@ -169,7 +169,7 @@ mod tests {
     use super::redact_urls;
 
     #[test]
-    fn addresses_with_a_user_or_parameters_are_hidden() {
+    fn urls_with_user_information_or_a_query_string_are_redacted() {
         let rows = [
             (
                 "database_url = \"postgres://me:hunter2@db/q\"\nlog = \"json\"",

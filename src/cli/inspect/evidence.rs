@@ -95,7 +95,7 @@ fn verify(arguments: &VerifyArguments, output: CliOutput) -> Result<ExitCode, Fa
     let verified = verify_in_any_epoch(&roots, &arguments.file, |committee| {
         VerifiedEvidence::from_json(&document, committee)
     })?;
-    output.event(&VerifiedOffenceReport::of(&verified))?;
+    output.event(&VerifiedOffenceReport::from_evidence(&verified))?;
     Ok(ExitCode::Done)
 }
 
@@ -119,7 +119,7 @@ async fn show(arguments: ShowArguments, output: CliOutput) -> Result<ExitCode, F
 
 impl EvidenceQueryArgs {
     fn client(&self) -> Result<ReplicaClient, Failure> {
-        self.reach.replica(&self.replica)
+        self.reach.replica_client(&self.replica)
     }
 }
 
@@ -135,7 +135,7 @@ struct VerifiedOffenceReport {
 }
 
 impl VerifiedOffenceReport {
-    fn of(verified: &VerifiedEvidence) -> Self {
+    fn from_evidence(verified: &VerifiedEvidence) -> Self {
         Self {
             replica: verified.offender().to_string(),
             keyid: verified.keyid(),
@@ -186,8 +186,10 @@ mod tests {
         fs::write(path("root"), verified_root().envelope().to_json()).expect("the directory is writable");
         let code = |bytes: &[u8]| {
             fs::write(path("file"), bytes).expect("the directory is writable");
-            let arguments =
-                VerifyArguments { file: path("file"), roots: super::RootFiles::pinned(path("root")) };
+            let arguments = VerifyArguments {
+                file: path("file"),
+                roots: super::RootFiles::from_pinned_root(path("root")),
+            };
             verify(&arguments, CliOutput::default()).map_err(|failure| failure.code())
         };
         assert_eq!(code(&document), Ok(ExitCode::Done));
@@ -196,8 +198,10 @@ mod tests {
             changed[at] ^= 1;
             assert_eq!(code(&changed), Err(ExitCode::Refused), "byte {at}");
         }
-        let missing =
-            VerifyArguments { file: path("missing"), roots: super::RootFiles::pinned(path("root")) };
+        let missing = VerifyArguments {
+            file: path("missing"),
+            roots: super::RootFiles::from_pinned_root(path("root")),
+        };
         let failed = verify(&missing, CliOutput::default()).map_err(|failure| failure.code());
         assert_eq!(failed, Err(ExitCode::Failed));
     }

@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::{
     ClientFlags, ExitCode, Failure,
     common::{
-        cluster::{DEV_REPLICAS, first_replica, read_root, target},
+        cluster::{DEV_REPLICAS, first_replica, parse_target, read_root},
         roots::fetch_chain,
         text::{ApprovalProgress, describe_reason, mode_name},
     },
@@ -55,7 +55,7 @@ pub struct PlanListArgs {
     #[arg(long, env = "QUORATE_REPLICAS", hide_env_values = true, value_name = "URL", value_parser = first_replica, default_value = DEV_REPLICAS[0])]
     replica: String,
     /// List only this target's plans [default: all targets]
-    #[arg(long, value_name = "NAME", value_parser = target)]
+    #[arg(long, value_name = "NAME", value_parser = parse_target)]
     target: Option<TargetId>,
     /// The maximum number of plans per target; the newest are shown
     #[arg(long, value_name = "COUNT", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..))]
@@ -73,7 +73,7 @@ pub struct PlanListArgs {
 /// Returns [`Failure`] with code 1 if the replica does not respond, and 4 if a plan fails verification.
 pub async fn run(arguments: PlanListArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let root = arguments.root.as_deref().map(read_root).transpose()?;
-    let replica = arguments.reach.replica(&arguments.replica)?;
+    let replica = arguments.reach.replica_client(&arguments.replica)?;
     let url = replica.url();
     let mut targets = replica.status().await?.targets;
     if let Some(wanted) = &arguments.target {
@@ -87,11 +87,11 @@ pub async fn run(arguments: PlanListArgs, output: CliOutput) -> Result<ExitCode,
         Some(pinned) => Some(fetch_chain(&replica, pinned).await?),
         None => None,
     };
-    let heads = read_heads(url, heads, roots.as_ref())?;
+    let heads = parse_heads(url, heads, roots.as_ref())?;
     let mut shown = 0;
     for status in &targets {
         let target = &status.target;
-        output.event(&TargetSummaryLine::of(status, &heads, roots.is_some()))?;
+        output.event(&TargetSummaryLine::new(status, &heads, roots.is_some()))?;
         // Skip targets without a plan. They are the majority in a large fleet, and each request costs a round
         // trip.
         if status.seq == CycleNumber::ZERO && targets.len() > 1 {
@@ -102,7 +102,7 @@ pub async fn run(arguments: PlanListArgs, output: CliOutput) -> Result<ExitCode,
             output.event(&UnavailableLine { target, reason })?;
         }
         for envelope in plans {
-            let line = LoggedPlanLine::of(envelope, roots.as_ref())?;
+            let line = LoggedPlanLine::from_envelope(envelope, roots.as_ref())?;
             if line.plan.target != *target {
                 return Err(Failure::refused(anyhow::anyhow!(
                     "{url} returned a plan for {} when asked for the plans of {target}",
@@ -120,9 +120,9 @@ pub async fn run(arguments: PlanListArgs, output: CliOutput) -> Result<ExitCode,
 }
 
 /// Parses the newest head of every shard, and verifies it if roots are given.
-fn read_heads(url: &str, heads: Vec<Envelope>, roots: Option<&Roots>) -> Result<Vec<Head>, Failure> {
+fn parse_heads(url: &str, heads: Vec<Envelope>, roots: Option<&Roots>) -> Result<Vec<Head>, Failure> {
     let head = |envelope: Envelope| match roots {
-        Some(roots) => Certified::<Head>::verify_of_any(&envelope.to_json(), roots.committees())
+        Some(roots) => Certified::<Head>::verify_with_any_committee(&envelope.to_json(), roots.committees())
             .map(|certified| certified.document().clone())
             .map_err(Failure::refused),
         None => from_strict_json(envelope.unverified_body())
@@ -155,7 +155,7 @@ struct TargetSummaryLine<'a> {
 }
 
 impl<'a> TargetSummaryLine<'a> {
-    fn of(status: &'a TargetStatus, heads: &[Head], verified: bool) -> Self {
+    fn new(status: &'a TargetStatus, heads: &[Head], verified: bool) -> Self {
         let named = heads.iter().find_map(|head| {
             let entry = head.targets.iter().find(|entry| entry.target == status.target)?;
             Some((head, entry.mode))
@@ -222,12 +222,13 @@ struct LoggedPlanLine {
 }
 
 impl LoggedPlanLine {
-    fn of(envelope: Envelope, roots: Option<&Roots>) -> Result<Self, Failure> {
+    fn from_envelope(envelope: Envelope, roots: Option<&Roots>) -> Result<Self, Failure> {
         if let Some(roots) = roots {
-            let certified = Certified::<Plan>::verify_of_any(&envelope.to_json(), roots.committees());
+            let certified =
+                Certified::<Plan>::verify_with_any_committee(&envelope.to_json(), roots.committees());
             let certified = certified.map_err(Failure::refused)?;
             let committee =
-                roots.of(certified.document().epoch).unwrap_or_else(|| roots.newest()).committee();
+                roots.for_epoch(certified.document().epoch).unwrap_or_else(|| roots.newest()).committee();
             let mut indices: Vec<_> =
                 certified.signers().iter().filter_map(|key| committee.index_of_key_id(*key)).collect();
             indices.sort_unstable();
@@ -300,13 +301,14 @@ mod tests {
     #[test]
     fn with_a_root_the_signing_replicas_are_named() {
         let envelope = certified_plan(&plan()).envelope().clone();
-        let verified = LoggedPlanLine::of(envelope.clone(), Some(&super::Roots::new(verified_root())))
-            .expect("it is certified");
+        let verified =
+            LoggedPlanLine::from_envelope(envelope.clone(), Some(&super::Roots::new(verified_root())))
+                .expect("it is certified");
         let line = verified.to_string();
         for part in ["extract_pool 37: 3 slots -> 6 slots", "signed by r0, r1, r2"] {
             assert!(line.contains(part), "{part} is missing in {line}");
         }
-        let unverified = LoggedPlanLine::of(envelope, None).expect("it is a plan").to_string();
+        let unverified = LoggedPlanLine::from_envelope(envelope, None).expect("it is a plan").to_string();
         assert!(unverified.ends_with("3 signatures, not verified"), "{unverified}");
     }
 
@@ -314,13 +316,13 @@ mod tests {
     fn with_a_root_a_plan_without_a_quorum_is_refused() {
         let few = signed_envelope(PLAN_TYPE, plan().to_bytes(), &replica_keys()[..2]);
         let few = Envelope::from_json(&few).expect("it is an envelope");
-        let refused = LoggedPlanLine::of(few, Some(&super::Roots::new(verified_root())))
+        let refused = LoggedPlanLine::from_envelope(few, Some(&super::Roots::new(verified_root())))
             .err()
             .expect("two of four signatures are not a quorum");
         assert_eq!(refused.code(), ExitCode::Refused);
     }
 
-    fn pool() -> TargetStatus {
+    fn pool_target_status() -> TargetStatus {
         let mut status = snapshot().targets.remove(0);
         status.target = target();
         status
@@ -328,9 +330,9 @@ mod tests {
 
     #[test]
     fn a_target_line_shows_the_mode_from_the_newest_head_and_who_stopped_it() {
-        let mut status = pool();
+        let mut status = pool_target_status();
         for (mode, word) in [(Mode::Act, "active"), (Mode::Hold, "hold"), (Mode::Revoked, "revoked")] {
-            let line = TargetSummaryLine::of(&status, &[head(7, mode)], true).to_string();
+            let line = TargetSummaryLine::new(&status, &[head(7, mode)], true).to_string();
             assert_eq!(
                 line,
                 format!("extract_pool: {word} (head 7 from 1970-01-01 00:16:41.000 UTC, verified)")
@@ -343,16 +345,16 @@ mod tests {
             counter: 1,
             since_ms: None,
         }];
-        let line = TargetSummaryLine::of(&status, &[head(7, Mode::Hold)], false).to_string();
+        let line = TargetSummaryLine::new(&status, &[head(7, Mode::Hold)], false).to_string();
         assert!(line.ends_with("not verified), stopped by bea"), "{line}");
-        let line = TargetSummaryLine::of(&status, &[], true);
+        let line = TargetSummaryLine::new(&status, &[], true);
         assert_eq!((line.mode, line.verified), (None, false));
         assert!(line.to_string().contains("no head yet"), "{line}");
     }
 
     /// Returns the routes of a mock replica that serves a status and these heads, but no plans.
     fn mock_routes(heads: Vec<serde_json::Value>) -> Router {
-        let status = StatusSnapshot { targets: vec![pool()], ..snapshot() };
+        let status = StatusSnapshot { targets: vec![pool_target_status()], ..snapshot() };
         Router::new()
             .route("/v1/status", get(async move || Json(status)))
             .route("/v1/heads", get(async move || Json(serde_json::json!({"heads": heads}))))

@@ -87,7 +87,7 @@ pub async fn run(arguments: StatusArgs, reported: CliOutput) -> Result<ExitCode,
         }
     }
     for line in &lines {
-        reported.record(&ReplicaStatusRecord::of(line))?;
+        reported.record(&ReplicaStatusRecord::from_result(line))?;
     }
     if arguments.dependencies {
         let mut neighbours = Vec::new();
@@ -139,7 +139,7 @@ struct ReplicaStatusRecord<'a> {
 }
 
 impl<'a> ReplicaStatusRecord<'a> {
-    fn of(line: &'a ReplicaStatusResult) -> Self {
+    fn from_result(line: &'a ReplicaStatusResult) -> Self {
         let (status, error) = match &line.response {
             Ok(status) => (Some(status), None),
             Err(error) => (None, Some(error.as_str())),
@@ -168,11 +168,11 @@ mod tests {
     use quorate_runtime::{circuit_breaker::DependencyState, dependencies::DependencyStatus};
     use quorate_types::{CycleNumber, Digest, Height, UnixMillis};
 
-    fn line(response: Result<StatusSnapshot, String>) -> ReplicaStatusResult {
+    fn status_result(response: Result<StatusSnapshot, String>) -> ReplicaStatusResult {
         ReplicaStatusResult { url: "http://127.0.0.1:1".to_owned(), response }
     }
 
-    fn unready() -> StatusSnapshot {
+    fn not_ready_status() -> StatusSnapshot {
         let mut status = snapshot();
         status.not_ready.push(NotReady {
             reason: NotReadyReason::NoQuorum,
@@ -181,7 +181,7 @@ mod tests {
         status
     }
 
-    fn alarmed() -> StatusSnapshot {
+    fn status_with_alarm() -> StatusSnapshot {
         let mut status = snapshot();
         status.raise(AlarmKind::OtherPlan, "r3", "it signed another plan".to_owned(), UnixMillis::new(1_000));
         status
@@ -189,20 +189,20 @@ mod tests {
 
     #[test]
     fn the_exit_code_distinguishes_healthy_degraded_and_unreachable() {
-        let gone = || line(Err("it does not answer".to_owned()));
+        let gone = || status_result(Err("it does not answer".to_owned()));
         let cases = [
-            (vec![line(Ok(snapshot())), line(Ok(snapshot()))], ExitCode::Done),
-            (vec![line(Ok(snapshot())), line(Ok(unready()))], ExitCode::Degraded),
+            (vec![status_result(Ok(snapshot())), status_result(Ok(snapshot()))], ExitCode::Done),
+            (vec![status_result(Ok(snapshot())), status_result(Ok(not_ready_status()))], ExitCode::Degraded),
             (
-                vec![line(Ok(StatusSnapshot {
+                vec![status_result(Ok(StatusSnapshot {
                     works: ServiceLevel::Blind,
                     without: vec!["series".to_owned()],
                     ..snapshot()
                 }))],
                 ExitCode::Degraded,
             ),
-            (vec![line(Ok(snapshot())), line(Ok(alarmed()))], ExitCode::Degraded),
-            (vec![line(Ok(snapshot())), gone()], ExitCode::Degraded),
+            (vec![status_result(Ok(snapshot())), status_result(Ok(status_with_alarm()))], ExitCode::Degraded),
+            (vec![status_result(Ok(snapshot())), gone()], ExitCode::Degraded),
             (vec![gone(), gone()], ExitCode::Failed),
         ];
         for (lines, expected) in cases {
@@ -211,16 +211,15 @@ mod tests {
     }
 
     #[test]
-    fn wait_ready_does_not_wait_for_a_replica_whose_status_lacks_the_whole_field() {
+    fn wait_ready_does_not_wait_for_a_replica_too_old_to_report_window_completeness() {
         for (windows, is_whole) in [(r#"{"lag_ms":1}"#, true), (r#"{"lag_ms":1,"whole":null}"#, false)] {
             let status = StatusSnapshot { windows: serde_json::from_str(windows).unwrap(), ..snapshot() };
-            assert_eq!(line(Ok(status)).is_fully_ready(), is_whole, "{windows}");
+            assert_eq!(status_result(Ok(status)).is_fully_ready(), is_whole, "{windows}");
         }
     }
 
-    #[test]
-    fn the_table_shows_reasons_alarms_and_unreachable_replicas() {
-        let mut behind = unready();
+    fn status_with_many_problems() -> StatusSnapshot {
+        let mut behind = not_ready_status();
         behind.checkpoint = Some(CheckpointStatus { height: Height::new(512), state: Digest::ZERO });
         behind.cycle = CycleNumber::new(6);
         let expiry = |what: &str, at| Expiry { what: what.to_owned(), at_ms: UnixMillis::new(at) };
@@ -260,7 +259,16 @@ mod tests {
         };
         behind.hindered = BlockedPolicyStatus::without_data(&report).collect();
         behind.store.gap = Some(GapStatus { first: Height::new(1), last: Height::new(512) });
-        let lines = [line(Ok(behind)), line(Ok(alarmed())), line(Err("it does not answer".to_owned()))];
+        behind
+    }
+
+    #[test]
+    fn the_table_shows_reasons_alarms_and_unreachable_replicas() {
+        let lines = [
+            status_result(Ok(status_with_many_problems())),
+            status_result(Ok(status_with_alarm())),
+            status_result(Err("it does not answer".to_owned())),
+        ];
         let table = StatusTable(&lines).to_string();
         for part in [
             "degraded, without the replica at http://127.0.0.1:1\nREPLICA",
@@ -295,7 +303,7 @@ mod tests {
     fn the_first_line_summarizes_the_health_of_all_replicas() {
         let says = |works, without: &str| {
             let without = if without.is_empty() { Vec::new() } else { vec![without.to_owned()] };
-            line(Ok(StatusSnapshot { works, without, ..snapshot() }))
+            status_result(Ok(StatusSnapshot { works, without, ..snapshot() }))
         };
         let (full, degraded) = (|| says(ServiceLevel::Full, ""), |what| says(ServiceLevel::Degraded, what));
         let holding = || says(ServiceLevel::Holding, "a quorum");
@@ -338,8 +346,8 @@ mod tests {
             failures: 3,
         };
         let lines = [
-            line(Ok(StatusSnapshot { edges: vec![dependency], ..snapshot() })),
-            line(Err("gone".to_owned())),
+            status_result(Ok(StatusSnapshot { edges: vec![dependency], ..snapshot() })),
+            status_result(Err("gone".to_owned())),
         ];
         let expected = "r0 -> r1: up\nr0 -> r2: up\nr0 -> r3: down\nr0 -> database: down since 1970-01-01 \
              00:00:01.000 UTC; 3 of 9 attempts failed, last error: the database does not answer; next \
@@ -364,18 +372,19 @@ mod tests {
 
     #[test]
     fn json_output_has_one_object_per_replica() {
-        let record = |line| serde_json::to_value(ReplicaStatusRecord::of(&line)).expect("it has a JSON form");
-        let status = record(line(Ok(unready())));
+        let record =
+            |line| serde_json::to_value(ReplicaStatusRecord::from_result(&line)).expect("it has a JSON form");
+        let status = record(status_result(Ok(not_ready_status())));
         assert_eq!(
             (&status["ready"], &status["replica"], &status["height"]),
             (&false.into(), &"r0".into(), &7.into())
         );
-        let gone = record(line(Err("it does not answer".to_owned())));
+        let gone = record(status_result(Err("it does not answer".to_owned())));
         assert_eq!((&gone["ready"], &gone["error"]), (&false.into(), &"it does not answer".into()));
     }
 
     #[test]
-    fn a_stopped_fleet_is_counted_and_not_listed() {
+    fn many_stopped_targets_are_counted_instead_of_listed() {
         let mut status = snapshot();
         let stopped = |number| quorate_api::status::TargetStatus {
             target: quorate_types::TargetId::new(format!("dag/{number}")).expect("a valid name"),
@@ -383,7 +392,7 @@ mod tests {
             ..snapshot().targets.remove(0)
         };
         status.targets = (0..1_000).map(stopped).collect();
-        let text = StatusTable(&[line(Ok(status))]).to_string();
+        let text = StatusTable(&[status_result(Ok(status))]).to_string();
         assert!(text.contains("960 more targets in mode hold") && text.lines().count() < 60, "{text}");
     }
 }

@@ -51,16 +51,16 @@ pub fn run(arguments: &VerifyPlanArgs, output: CliOutput) -> Result<ExitCode, Fa
     let head = arguments.head.as_deref().map(read_envelope).transpose()?;
     let verified = verify_by(&roots, &plan, head.as_deref()).map_err(|error| {
         let is_uncertified = matches!(error, DocumentsRefusal::Plan(_) | DocumentsRefusal::Head(_));
-        let failure = match claimed_epoch(&plan).filter(|epoch| is_uncertified && roots.of(*epoch).is_none())
-        {
-            Some(epoch) => Failure::refused(anyhow::anyhow!(
-                "the plan names epoch {epoch}, whose root was not given: {error}"
-            )),
-            None => Failure::refused(error),
-        };
-        if is_uncertified { failure.next(missing_roots_hint(&roots)) } else { failure }
+        let failure =
+            match claimed_epoch(&plan).filter(|epoch| is_uncertified && roots.for_epoch(*epoch).is_none()) {
+                Some(epoch) => Failure::refused(anyhow::anyhow!(
+                    "the plan names epoch {epoch}, whose root was not given: {error}"
+                )),
+                None => Failure::refused(error),
+            };
+        if is_uncertified { failure.with_hint(missing_roots_hint(&roots)) } else { failure }
     })?;
-    output.event(&VerifiedPlanReport::of(&verified))?;
+    output.event(&VerifiedPlanReport::from_documents(&verified))?;
     Ok(ExitCode::Done)
 }
 
@@ -104,7 +104,7 @@ struct HeadReport {
 }
 
 impl VerifiedPlanReport {
-    fn of(verified: &VerifiedDocuments) -> Self {
+    fn from_documents(verified: &VerifiedDocuments) -> Self {
         let (root, plan) = (verified.root.root(), verified.plan.document());
         let owner_of = |key: &KeyId| {
             let owner = root.replicas.iter().find(|replica| replica.keyid == *key);
@@ -185,7 +185,8 @@ mod tests {
         let (root, plan) = (verified_root().envelope().to_json(), certified_plan(&plan()));
         let head = certified_head(&head(7, Mode::Hold)).envelope().to_json();
         let verified = verify_documents(&root, &plan.envelope().to_json(), Some(&head));
-        let account = VerifiedPlanReport::of(&verified.expect("the documents belong together")).to_string();
+        let account =
+            VerifiedPlanReport::from_documents(&verified.expect("the documents belong together")).to_string();
         for part in [
             "plan 37 for extract_pool",
             "3 of 4 replicas; 3 are needed",
@@ -208,7 +209,7 @@ mod tests {
             .expect("it is writable");
         let code = |plan: &str| {
             let arguments = VerifyPlanArgs {
-                roots: super::RootFiles::pinned(path("root")),
+                roots: super::RootFiles::from_pinned_root(path("root")),
                 plan: path(plan),
                 head: None,
             };
@@ -221,7 +222,7 @@ mod tests {
             fs::write(path("broken"), malformed).expect("it is writable");
             let [of_root, of_plan] = [("broken", "plan"), ("root", "broken")].map(|(root, plan)| {
                 let arguments = VerifyPlanArgs {
-                    roots: super::RootFiles::pinned(path(root)),
+                    roots: super::RootFiles::from_pinned_root(path(root)),
                     plan: path(plan),
                     head: None,
                 };

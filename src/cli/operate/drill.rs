@@ -111,12 +111,12 @@ pub(crate) async fn run(arguments: DrillArgs, status: CliOutput) -> Result<ExitC
         DrillCommand::End(operator) => {
             let (request, open) =
                 OperatorSession::open(operator, status).await?.sign_motion(Motion::EndDrill {}).await?;
-            status.event(&MotionSignedEvent::of(Motion::EndDrill {}, request, open))?;
+            status.event(&MotionSignedEvent::new(Motion::EndDrill {}, request, open))?;
             return Ok(ExitCode::Done);
         }
     };
     let mut session = OperatorSession::open(operator, status).await?;
-    session.replicas.conduct(|_| true).await?;
+    session.replicas.await_conduct_overview(|_| true).await?;
     let motion = Motion::Drill {
         drill: Drill { replicas: names.into_iter().collect(), trouble: problem, lasts_ms: lasts },
     };
@@ -125,7 +125,7 @@ pub(crate) async fn run(arguments: DrillArgs, status: CliOutput) -> Result<ExitC
     let interrupted = tokio::spawn(wait_for_shutdown_request());
     let (request, open) = session.sign_motion(motion.clone()).await?;
     let has_begun = open.is_none();
-    status.event(&MotionSignedEvent::of(motion, request, open))?;
+    status.event(&MotionSignedEvent::new(motion, request, open))?;
     if !has_begun {
         return Ok(ExitCode::Done);
     }
@@ -134,8 +134,10 @@ pub(crate) async fn run(arguments: DrillArgs, status: CliOutput) -> Result<ExitC
          now",
         format_duration(lasts)
     ))?;
-    session.replicas.client =
-        session.replicas.client.extended(Duration::from_millis(lasts.as_millis()) + DRILL_END_GRACE);
+    session.replicas.client = session
+        .replicas
+        .client
+        .with_extended_deadline(Duration::from_millis(lasts.as_millis()) + DRILL_END_GRACE);
     let report = tokio::select! {
         report = await_report(&session, request) => report?,
         _ = interrupted => {
@@ -164,7 +166,7 @@ async fn await_report(session: &OperatorSession, request: Digest) -> Result<Dril
     let is_over = |overview: &ConductOverview| {
         overview.drill.as_ref().is_some_and(|it| it.request == request && it.end.is_some())
     };
-    let (overview, status) = session.replicas.conduct(is_over).await?;
+    let (overview, status) = session.replicas.await_conduct_overview(is_over).await?;
     let measured = status
         .into_iter()
         .filter_map(|status| Some((status.replica, status.drill.filter(|it| it.request == request)?)));

@@ -17,7 +17,7 @@ use quorate_api::ServedPolicies;
 use quorate_config::{PolicyDiff, PolicyFile, coverage::CoverageReport};
 use quorate_documents::{genesis::Genesis, root::VerifiedRoot};
 use quorate_knowledge::{
-    fold::wanted_digest,
+    fold::requested_change_digest,
     operator_request::{
         OperatorAction,
         policy_list::PolicyList,
@@ -91,14 +91,14 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
     match arguments.command {
         PolicyCommand::Check(arguments) => series::run(arguments, output).await,
         PolicyCommand::Show(replicas) => {
-            let served = ClusterConnection::open(replicas, output).await?.policies(|_| true).await?;
+            let served = ClusterConnection::open(replicas, output).await?.await_policies(|_| true).await?;
             output.document(&served.text)?;
             Ok(ExitCode::Done)
         }
         PolicyCommand::Diff(DiffArguments { file, replicas }) => {
             let file = PolicyFile::read(&file).map_err(Failure::configuration)?;
             let replicas = ClusterConnection::open(replicas, output).await?;
-            let served = replicas.policies(|_| true).await?;
+            let served = replicas.await_policies(|_| true).await?;
             let wanted = RequestedPolicyChange::fetch(&file, &served, &replicas).await?;
             output.event(&PolicyProgress::new(&wanted, &served, &replicas.root))?;
             Ok(ExitCode::Done)
@@ -116,7 +116,7 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
 async fn apply(arguments: ApplyArguments, output: CliOutput) -> Result<ExitCode, Failure> {
     let file = PolicyFile::read(&arguments.file).map_err(Failure::configuration)?;
     let session = OperatorSession::open(arguments.operator, output).await?;
-    let served = session.replicas.policies(|_| true).await?;
+    let served = session.replicas.await_policies(|_| true).await?;
     let wanted = RequestedPolicyChange::fetch(&file, &served, &session.replicas).await?;
     if wanted.diff.is_empty() {
         output.event(&PolicyProgress::new(&wanted, &served, &session.replicas.root))?;
@@ -128,7 +128,8 @@ async fn apply(arguments: ApplyArguments, output: CliOutput) -> Result<ExitCode,
     }
     session.commit(wanted.request()).await.map_err(|failure| {
         if wanted.lacks_removed && failure.code() == ExitCode::Refused {
-            failure.next("if the file adds a target that was removed earlier, upgrade the replicas first")
+            failure
+                .with_hint("if the file adds a target that was removed earlier, upgrade the replicas first")
         } else {
             failure
         }
@@ -140,13 +141,13 @@ async fn apply(arguments: ApplyArguments, output: CliOutput) -> Result<ExitCode,
         let mut signatures = served.status.waiting.iter();
         served.text != before || signatures.any(|one| one.operator == me && one.policies == wanted.digest)
     };
-    let served = session.replicas.policies(is_reported).await?;
+    let served = session.replicas.await_policies(is_reported).await?;
     let is_changed = served.text != before;
     let wanted = if is_changed { RequestedPolicyChange::new(&file, &served)? } else { wanted };
     let progress = PolicyProgress::new(&wanted, &served, &session.replicas.root);
     if is_changed && !progress.in_force {
         let error = anyhow::anyhow!("a different policy change took effect in the meantime");
-        return Err(Failure::refused(error).next("compare again with `quorate policy diff FILE`"));
+        return Err(Failure::refused(error).with_hint("compare again with `quorate policy diff FILE`"));
     }
     output.event(&PolicyProgress { changes: None, coverage: None, ..progress })?;
     Ok(ExitCode::Done)
@@ -193,9 +194,9 @@ impl RequestedPolicyChange {
         };
         let entries = in_force.targets.iter().cloned().chain(removed).collect();
         let before = Genesis::new(in_force.rules, in_force.parameters, entries, in_force.sources.clone());
-        let targets = TargetChange::between(&before.targets, &genesis.targets);
+        let targets = TargetChange::from_difference(&before.targets, &genesis.targets);
         let list = targets.as_ref().map(|change| &change.targets);
-        let digest = wanted_digest(genesis, list, sources.as_ref(), times.as_ref(), &before);
+        let digest = requested_change_digest(genesis, list, sources.as_ref(), times.as_ref(), &before);
         Ok(Self { targets, digest, ..wanted })
     }
 
@@ -214,12 +215,12 @@ impl RequestedPolicyChange {
         };
         let unknown = file.targets().find(|target| is_first && in_force.target(target).is_none());
         if let Some(unknown) = unknown {
-            return Err(Failure::refused(anyhow::anyhow!("there is no target {unknown}")).next(fixed));
+            return Err(Failure::refused(anyhow::anyhow!("there is no target {unknown}")).with_hint(fixed));
         }
         let genesis = file.genesis_with_defaults_from(&in_force).map_err(|error| {
             let next = "a new target needs `owner` and `agent`; set `agent` to the public key that `quorate key \
                  new` creates on the agent's machine";
-            Failure::configuration(error).next(next)
+            Failure::configuration(error).with_hint(next)
         })?;
         genesis.check().map_err(Failure::refused)?;
         let diff = PolicyDiff::between(&in_force, &genesis);
@@ -229,29 +230,33 @@ impl RequestedPolicyChange {
                 "the file changes settings that a policy update cannot change:\n{}",
                 fixed_lines.join("\n")
             );
-            return Err(Failure::refused(error).next(fixed));
+            return Err(Failure::refused(error).with_hint(fixed));
         }
-        let targets = TargetChange::between(&in_force.targets, &genesis.targets);
+        let targets = TargetChange::from_difference(&in_force.targets, &genesis.targets);
         let list = targets.as_ref().map(|change| &change.targets);
-        if let Some(why) = list.and_then(|list| list.targets(&in_force.targets).err()) {
+        if let Some(why) = list.and_then(|list| list.apply_to(&in_force.targets).err()) {
             return Err(Failure::refused(anyhow::anyhow!(why)));
         }
-        let sources = SourceChange::between(&in_force.sources, &genesis.sources);
-        let times = TimingChange::between(&in_force.parameters, &genesis.parameters);
-        let digest = wanted_digest(&genesis, list, sources.as_ref(), times.as_ref(), &in_force);
+        let sources = SourceChange::from_difference(&in_force.sources, &genesis.sources);
+        let times = TimingChange::from_difference(&in_force.parameters, &genesis.parameters);
+        let digest = requested_change_digest(&genesis, list, sources.as_ref(), times.as_ref(), &in_force);
         Ok(Self { targets, sources, times, digest, in_force, genesis, diff, lacks_removed: false })
     }
 
     /// Returns the targets that the file's templates would cover, or `None` if there is nothing to report.
     fn coverage(&self) -> Option<CoverageReport> {
-        Some(CoverageReport::of(&self.genesis, Some(&self.in_force))).filter(|coverage| !coverage.is_empty())
+        Some(CoverageReport::from_genesis(&self.genesis, Some(&self.in_force)))
+            .filter(|coverage| !coverage.is_empty())
     }
 
     /// Builds the request that the operator signs for this change.
     fn request(&self) -> OperatorAction {
         OperatorAction::ChangePolicies {
             in_force: self.in_force.policies_digest(),
-            policies: PolicyList::between(&self.in_force.declared(), &self.genesis.declared()),
+            policies: PolicyList::from_difference(
+                &self.in_force.declared_policies(),
+                &self.genesis.declared_policies(),
+            ),
             targets: self.targets.clone(),
             sources: self.sources.clone().map(Box::new),
             times: self.times.clone().map(Box::new),
@@ -260,7 +265,8 @@ impl RequestedPolicyChange {
 
     /// Returns the owners whose operators must sign, and the minimum total number of owners that must sign.
     fn required_owners(&self, owners_needed: usize) -> (BTreeSet<String>, usize) {
-        let asked = self.targets.as_ref().map(|change| change.targets.owners(&self.in_force.targets));
+        let asked =
+            self.targets.as_ref().map(|change| change.targets.required_owners(&self.in_force.targets));
         let RequiredOwners { mut of_wider, of_narrower } = asked.unwrap_or_default();
         let sources = self.sources.as_ref().map(|change| change.required_owners(&self.in_force.sources));
         of_wider.extend(sources.into_iter().flatten());

@@ -14,7 +14,8 @@ use crate::{
         cluster::read_document,
         motion::MotionSignedEvent,
         operator::{
-            ClusterConnection, OperatorArguments, OperatorSession, ReplicaQueryArgs, failure, progress,
+            ClusterConnection, OperatorArguments, OperatorSession, ReplicaQueryArgs, operator_client_failure,
+            progress_callback,
         },
         roots::{RootFiles, verify_in_any_epoch},
         runtime::run_async,
@@ -168,8 +169,9 @@ pub(crate) fn run(arguments: ReplicaCommandArgs, output: CliOutput) -> Result<Ex
 }
 
 async fn list(arguments: ReplicaQueryArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let (overview, text) = ClusterConnection::open(arguments, output).await?.conduct(|_| true).await?;
-    let ranking = Ranking::of(overview, &text);
+    let (overview, text) =
+        ClusterConnection::open(arguments, output).await?.await_conduct_overview(|_| true).await?;
+    let ranking = Ranking::new(overview, &text);
     output.event(&ranking)?;
     Ok(if ranking.is_degraded() { ExitCode::Degraded } else { ExitCode::Done })
 }
@@ -186,10 +188,16 @@ async fn show(
         let last = root.committee().size().replicas() - 1;
         return Err(Failure::usage(anyhow::anyhow!("{replica}: the replicas are r0 to r{last}")));
     }
-    let case = match client.case(replica, root, progress(output)).await {
+    let case = match client.fetch_conduct_case(replica, root, progress_callback(output)).await {
         Ok(case) => case,
         // Under rules version 1, the overview request returns a more helpful error.
-        Err(error) => return Err(replicas.conduct(|_| true).await.err().unwrap_or_else(|| failure(error))),
+        Err(error) => {
+            return Err(replicas
+                .await_conduct_overview(|_| true)
+                .await
+                .err()
+                .unwrap_or_else(|| operator_client_failure(error)));
+        }
     };
     if let Some(out) = &out {
         let cannot = |error| {
@@ -197,14 +205,14 @@ async fn show(
         };
         replace_file(out, &case.envelope().to_json()).map_err(cannot)?;
     }
-    output.event(&CaseReport::of(&case))?;
+    output.event(&CaseReport::from_case(&case))?;
     Ok(ExitCode::Done)
 }
 
 fn verify(file: &Path, roots: &RootFiles, output: CliOutput) -> Result<ExitCode, Failure> {
     let (document, roots) = (read_document(file, MAX_CASE_BYTES)?, roots.read()?);
     let case = verify_in_any_epoch(&roots, file, |committee| VerifiedCase::verify(&document, committee))?;
-    output.event(&CaseReport::of(&case))?;
+    output.event(&CaseReport::from_case(&case))?;
     Ok(ExitCode::Done)
 }
 
@@ -216,12 +224,12 @@ async fn vote(
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     let session = OperatorSession::open(operator, output).await?;
-    let (overview, _) = session.replicas.conduct(|_| true).await?;
+    let (overview, _) = session.replicas.await_conduct_overview(|_| true).await?;
     let motion = motion(overview.settings);
     if matches!(motion, Motion::Settings { .. }) {
         output.human_line(format_args!("current settings: {}", overview.settings))?;
     }
     let (request, open) = session.sign_motion(motion.clone()).await?;
-    output.event(&MotionSignedEvent::of(motion, request, open))?;
+    output.event(&MotionSignedEvent::new(motion, request, open))?;
     Ok(ExitCode::Done)
 }

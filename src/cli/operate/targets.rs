@@ -18,7 +18,7 @@ use self::engines::{EngineClient, EngineKind};
 use crate::{ExitCode, Failure, output::CliOutput};
 use quorate_agent::actuator::SecretSource;
 use quorate_config::{DiscoveredState, DiscoveryProposal, PolicyFile, coverage::CoverageReport};
-use quorate_documents::{genesis::some_names, policy::matches};
+use quorate_documents::{genesis::format_truncated_names, policy::matches};
 use quorate_runtime::{
     config_file::ConfigText,
     durable::replace_file,
@@ -134,7 +134,7 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
             "--only must match full target names, which start with {}/ followed by the kind of target",
             asked.prefix()
         );
-        return Err(Failure::usage(error).next("`quorate targets discover --help` lists the names"));
+        return Err(Failure::usage(error).with_hint("`quorate targets discover --help` lists the names"));
     }
     let file = asked.file.display().to_string();
     let mut text = text_file::read(&asked.file).context(file.clone()).map_err(Failure::configuration)?;
@@ -146,15 +146,15 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
             &asked.table_keys(),
         );
         let proposal = proposal.map_err(Failure::configuration)?;
-        output.event(&DiscoveryReport::of(&listing.prefix, &proposal))?;
+        output.event(&DiscoveryReport::from_proposal(&listing.prefix, &proposal))?;
         loses_most |= proposal.removed.len() > proposal.unchanged;
         text = proposal.text;
         after = PolicyFile::parse(&file, &text).map_err(|error| {
             Failure::configuration(anyhow!("{file} would be invalid with these targets: {}", error.message()))
-                .next("edit the file, or exclude targets with --except PATTERN")
+                .with_hint("edit the file, or exclude targets with --except PATTERN")
         })?;
     }
-    let coverage = CoverageReport::of(after.outline(), Some(before.outline()));
+    let coverage = CoverageReport::from_genesis(after.outline(), Some(before.outline()));
     if !coverage.is_empty() {
         output.human_line(coverage)?;
     }
@@ -167,7 +167,9 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
             "nothing was written, because most of the file's targets of one kind were not found in the \
              engine"
         ))
-        .next("check --url and this login's permissions; if the targets really were deleted, add --force"));
+        .with_hint(
+            "check --url and this login's permissions; if the targets really were deleted, add --force",
+        ));
     } else {
         let written = fs::canonicalize(&asked.file).and_then(|path| {
             let permissions = fs::metadata(&path)?.permissions();
@@ -183,7 +185,7 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
 
 fn listing_failure(error: anyhow::Error) -> Failure {
     Failure::failed(error)
-        .next("check --url and the login: --engine-token-file, or --user with --password-file")
+        .with_hint("check --url and the login: --engine-token-file, or --user with --password-file")
 }
 
 impl DiscoverArgs {
@@ -217,7 +219,7 @@ impl DiscoverArgs {
 impl EngineConnectionArgs {
     async fn open(&self, engine: EngineKind) -> Result<EngineClient, Failure> {
         let settings = ClientSettings { ca: self.engine_ca.clone(), token_file: None, is_for_engines: true };
-        let client = HttpClient::with(&settings).map_err(Failure::configuration)?;
+        let client = HttpClient::from_settings(&settings).map_err(Failure::configuration)?;
         client.check(&self.url).map_err(Failure::usage)?;
         let mut api = EngineClient::new(engine, client, &self.url);
         let Some(file) = self.engine_token_file.as_ref().or(self.password_file.as_ref()) else {
@@ -225,7 +227,7 @@ impl EngineConnectionArgs {
         };
         if !self.in_clear && !is_confidential(&self.url) {
             return Err(Failure::usage(anyhow!("the credentials would be sent to {} unencrypted", self.url))
-                .next("use https://, or pass --allow-http if you trust the network"));
+                .with_hint("use https://, or pass --allow-http if you trust the network"));
         }
         let secret = SecretSource::File(file.clone()).read().map_err(Failure::configuration)?;
         api.log_in(self.user.as_deref(), secret).await.map_err(listing_failure)?;
@@ -247,7 +249,7 @@ struct DiscoveryReport<'a> {
 }
 
 impl<'a> DiscoveryReport<'a> {
-    fn of(kind: &'a str, proposal: &'a DiscoveryProposal) -> Self {
+    fn from_proposal(kind: &'a str, proposal: &'a DiscoveryProposal) -> Self {
         let DiscoveryProposal { added, removed, unchanged, passed_over, table, text: _ } = proposal;
         let state = |found: DiscoveredState| match found {
             DiscoveredState::Running => "running".to_owned(),
@@ -275,6 +277,8 @@ impl fmt::Display for DiscoveryReport<'_> {
             added.len(),
             removed.len()
         )?;
-        passed_over.iter().try_for_each(|(why, ids)| write!(f, "\n  note: {}: {why}", some_names(ids)))
+        passed_over
+            .iter()
+            .try_for_each(|(why, ids)| write!(f, "\n  note: {}: {why}", format_truncated_names(ids)))
     }
 }

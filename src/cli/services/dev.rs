@@ -116,7 +116,7 @@ pub async fn run(arguments: DevArgs, output: CliOutput) -> Result<ExitCode, Fail
         // Dropping the cluster here kills all child processes. Postgres exits by itself.
         () = wait_for_request_count(&mut again, AskedToEnd::Twice) => {
             let error = anyhow::anyhow!("forced shutdown: replicas were killed, as in a power failure");
-            Err(Failure::failed(error).next("start it again with the same --data-dir; no committed data was lost"))
+            Err(Failure::failed(error).with_hint("start it again with the same --data-dir; no committed data was lost"))
         }
     };
     telemetry.shutdown().await;

@@ -124,7 +124,7 @@ pub async fn run(arguments: RelayArgs, output: CliOutput) -> Result<ExitCode, Fa
     let mut names = BTreeSet::new();
     if let Some(twice) = arguments.replicas.iter().find(|replica| !names.insert(&replica.name)) {
         let error = anyhow::anyhow!("--to names the replica {} twice", twice.name);
-        return Err(Failure::usage(error).next("name each replica once, or give each its own NAME="));
+        return Err(Failure::usage(error).with_hint("name each replica once, or give each its own NAME="));
     }
     let addresses: Vec<String> = arguments.replicas.iter().map(|replica| replica.address.clone()).collect();
     let client = arguments.reach.client(&addresses)?;
@@ -238,7 +238,11 @@ struct RelayStoppedEvent {
 impl fmt::Display for RelayStoppedEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ReplicaStatus { name, sent, refused, dropped, lag, .. } = &self.replica;
-        write!(f, "relay: {name} accepted {sent} requests and refused {refused}; {} were dropped before delivery", dropped.total())?;
+        write!(
+            f,
+            "relay: {name} accepted {sent} requests and refused {refused}; {} were dropped before delivery",
+            dropped.total()
+        )?;
         match lag.bodies {
             0 => Ok(()),
             1 => write!(f, "; 1 request is queued for {name} and will be sent at the next start"),

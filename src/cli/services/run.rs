@@ -125,7 +125,7 @@ pub(crate) fn resolve_config(flags: ReplicaFlags) -> Result<ReplicaConfig, Failu
         if has_file {
             failure
         } else {
-            failure.next("give --config FILE; `quorate config example --replica` prints one")
+            failure.with_hint("give --config FILE; `quorate config example --replica` prints one")
         }
     })
 }
@@ -166,22 +166,22 @@ pub(crate) fn replica_failure(error: ReplicaError) -> Failure {
             error: HistoryOpenError::Journal(JournalOpenError::Disk(_)),
             ..
         })
-        | ReplicaError::Journal(_) => Failure::failed(error).next(
+        | ReplicaError::Journal(_) => Failure::failed(error).with_hint(
             "free disk space or repair the disk, then restart; no message that this replica sent \
                  depends on the failed write",
         ),
-        ReplicaError::Start(_) => Failure::refused(error).next(
+        ReplicaError::Start(_) => Failure::refused(error).with_hint(
             "leave the journal directory unchanged and investigate the cause; a replica without its \
              journal cannot sign until its key is replaced (docs/recovery.md)",
         ),
-        ReplicaError::JournalMissing { .. } => Failure::refused(error).next(
+        ReplicaError::JournalMissing { .. } => Failure::refused(error).with_hint(
             "restore the newest journal, or correct data_dir; without that journal this key must not \
              sign again and has to be replaced (docs/recovery.md)",
         ),
         ReplicaError::Store(StoreStartError::Url(_)) => Failure::configuration(error)
-            .next("correct database_url, or the file that database_url_file names"),
+            .with_hint("correct database_url, or the file that database_url_file names"),
         ReplicaError::Store(StoreStartError::Refused(_)) => Failure::refused(error),
-        ReplicaError::Store(StoreStartError::JournalLost { .. }) => Failure::refused(error).next(
+        ReplicaError::Store(StoreStartError::JournalLost { .. }) => Failure::refused(error).with_hint(
             "restore the newest journal directory if you have it; otherwise this key must not sign \
              again and has to be replaced (docs/recovery.md). If the database is the wrong one, give \
              this replica an empty one, which is filled from its journal",

@@ -62,7 +62,7 @@ struct ConfigExampleArgs {
 pub fn run(arguments: &ConfigArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match &arguments.action {
         ConfigSubcommand::Check { file, strict } => {
-            let report = if AgentFile::is_at(file) { check_agent(file)? } else { check(file)? };
+            let report = if AgentFile::is_config_file(file) { check_agent(file)? } else { check(file)? };
             output.event(&report)?;
             if *strict && !report.warnings.is_empty() {
                 let error = anyhow::anyhow!("{} has warnings, which --strict makes errors", report.file);
@@ -88,7 +88,7 @@ fn check(path: &Path) -> Result<ConfigCheckReport, Failure> {
         }
     };
     let (targets, policies) = (policy.targets().count(), policy.outline().declarations().count());
-    let mut warnings = CoverageReport::of(policy.outline(), None).warnings;
+    let mut warnings = CoverageReport::from_genesis(policy.outline(), None).warnings;
     if targets == 0 && policies == 0 {
         warnings
             .push("the file has no targets and no policies; `quorate config example` prints some".to_owned());
@@ -103,7 +103,9 @@ fn check(path: &Path) -> Result<ConfigCheckReport, Failure> {
 fn check_agent(path: &Path) -> Result<ConfigCheckReport, Failure> {
     let file = AgentFile::read(path).map_err(Failure::configuration)?;
     let error = runtime::run_async(async { Ok(FileTargets::open(&file, Path::new("")).err()) })?;
-    let warning = error.map(|error| format!("`quorate agent run` would refuse this file on this machine: {}", error.message()));
+    let warning = error.map(|error| {
+        format!("`quorate agent run` would refuse this file on this machine: {}", error.message())
+    });
     Ok(ConfigCheckReport::new(path, "agent", Vec::new(), Vec::from_iter(warning)))
 }
 

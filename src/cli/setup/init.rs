@@ -15,7 +15,7 @@ use quorate_config::{
     PolicyFile, ReplaySpeed,
     bootstrap::{
         AgentKeys, BootstrapConfig, BootstrapError, ReplicaLocation, check_parameters,
-        create_cluster_with_peers, shared_address,
+        create_cluster_with_peers, find_duplicate_address,
     },
 };
 use quorate_documents::root::is_address;
@@ -89,15 +89,15 @@ pub(super) fn bind_address(address: &str) -> SocketAddr {
 pub fn run(arguments: &InitArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let policies = PolicyFile::read(&arguments.policy).map_err(Failure::configuration)?;
     check_parameters(policies.parameters()).map_err(bootstrap_failure)?;
-    let indices = if arguments.replica.is_empty() {
+    let addresses = if arguments.replica.is_empty() {
         let local = local_addresses(arguments.replicas, arguments.base_port)
             .ok_or_else(|| Failure::usage(anyhow::anyhow!("--base-port: not enough ports above it")))?;
         local.into_iter().map(|(peer, http)| (peer.to_string(), http)).collect()
     } else {
         arguments.replica.clone()
     };
-    let peers: Vec<String> = indices.iter().map(|(peer, _)| peer.clone()).collect();
-    if let Some(address) = shared_address(peers.iter().map(String::as_str)) {
+    let peers: Vec<String> = addresses.iter().map(|(peer, _)| peer.clone()).collect();
+    if let Some(address) = find_duplicate_address(peers.iter().map(String::as_str)) {
         return Err(Failure::usage(anyhow::anyhow!(
             "--replica: two replicas have the same address, {address}"
         )));
@@ -106,7 +106,7 @@ pub fn run(arguments: &InitArgs, output: CliOutput) -> Result<ExitCode, Failure>
         folder: arguments.dir.clone(),
         policies,
         speed: ReplaySpeed::REAL_TIME,
-        replicas: indices
+        replicas: addresses
             .into_iter()
             .map(|(peer, http)| ReplicaLocation { peer: bind_address(&peer), http, database_url_file: None })
             .collect(),
@@ -137,7 +137,7 @@ pub(crate) fn local_addresses(replicas: u16, base_port: u16) -> Option<Vec<(Sock
 
 pub(crate) fn bootstrap_failure(error: BootstrapError) -> Failure {
     match &error {
-        BootstrapError::NoSuchOwner(_) => Failure::configuration(error).next(
+        BootstrapError::NoSuchOwner(_) => Failure::configuration(error).with_hint(
             "use only the listed owners; there is one owner per replica, so add replicas if you need \
                  more owners",
         ),

@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::init::bind_address;
 use crate::{
     ExitCode, Failure,
-    cluster::draft::failure,
+    cluster::draft::draft_failure,
     common::{cluster::read_root, roots::expiry_warning, signing::read_draft},
     output::CliOutput,
 };
@@ -83,7 +83,7 @@ pub fn run(arguments: &JoinArgs, output: CliOutput) -> Result<ExitCode, Failure>
     let key = read_secret_key(&key_file).map_err(Failure::refused)?;
     let index = appointed.committee().index_of(&key.public()).ok_or_else(|| {
         let error = anyhow::anyhow!("{}: this key is not one of the root's replicas", key_file.display());
-        Failure::refused(error).next("use the key that was added to the draft")
+        Failure::refused(error).with_hint("use the key that was added to the draft")
     })?;
     let listen = match arguments.listen {
         Some(address) => address,
@@ -124,12 +124,12 @@ struct JoinInputs {
 impl JoinInputs {
     fn from_draft(file: &Path, root: &VerifiedRoot) -> Result<Self, Failure> {
         let draft = read_draft(file)?;
-        if draft.root().map_err(failure)? != *root.root() {
+        if draft.root().map_err(draft_failure)? != *root.root() {
             let error = anyhow::anyhow!("{}: this draft does not match the root", file.display());
-            return Err(Failure::refused(error).next("use the draft that the owners signed"));
+            return Err(Failure::refused(error).with_hint("use the draft that the owners signed"));
         }
         let peers = draft.addresses().map(str::to_owned).collect();
-        Ok(Self { next: None, peers, genesis: policy_text(&draft.genesis().map_err(failure)?) })
+        Ok(Self { next: None, peers, genesis: policy_text(&draft.genesis().map_err(draft_failure)?) })
     }
 
     /// Reads and verifies the inputs for joining a running cluster.
@@ -144,7 +144,7 @@ impl JoinInputs {
         let created = policies.genesis(&GenesisDefaults::default()).map_err(Failure::configuration)?;
         first.check_genesis(&created).map_err(|error| {
             Failure::refused(anyhow::anyhow!("{}: {error}", genesis.display()))
-                .next("copy genesis.toml unchanged from another replica")
+                .with_hint("copy genesis.toml unchanged from another replica")
         })?;
         let peers = root.root().replicas.iter().map(|it| it.address.clone().unwrap_or_default()).collect();
         let genesis = text_file::read(genesis).map_err(Failure::failed)?;
@@ -157,7 +157,7 @@ impl JoinInputs {
 fn write_cluster_file(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     if fs::read(path).is_ok_and(|there| text_file::to_utf8(there).trim_ascii() != bytes.trim_ascii()) {
         let error = anyhow::anyhow!("{} already exists and belongs to another cluster", path.display());
-        return Err(Failure::refused(error).next("choose another directory"));
+        return Err(Failure::refused(error).with_hint("choose another directory"));
     }
     replace_file(path, bytes)
         .map_err(|error| Failure::failed(anyhow::Error::new(error).context(path.display().to_string())))
@@ -175,7 +175,10 @@ impl fmt::Display for ReplicaJoinedEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { replica, cluster, config } = self;
         let config = config.display();
-        write!(f, "{replica} of cluster {cluster} is configured in {config}\n  next: quorate run --config \
-             {config}")
+        write!(
+            f,
+            "{replica} of cluster {cluster} is configured in {config}\n  next: quorate run --config \
+             {config}"
+        )
     }
 }

@@ -11,11 +11,11 @@ use serde::Serialize;
 
 use crate::{
     ExitCode, Failure,
-    cluster::{draft::failure, next_root},
+    cluster::{draft::draft_failure, next_root},
     common::{
         cluster::read_envelope,
         roots::expiry_warning,
-        signing::{format_fingerprint, parse_fingerprint, read_draft, refused, sign_into},
+        signing::{add_signature_to_file, file_refusal, format_fingerprint, parse_fingerprint, read_draft},
     },
     output::CliOutput,
 };
@@ -102,13 +102,17 @@ fn show(file: &Path) -> Result<RootSummary, Failure> {
     let is_root = file.extension().is_some_and(|extension| extension == "json");
     if is_root {
         let (root, envelope) = read_unverified(file)?;
-        return Ok(RootSummary::of(&root, None, root.signed_by(&envelope).map(str::to_owned).collect()));
+        return Ok(RootSummary::new(
+            &root,
+            None,
+            root.signing_owners(&envelope).map(str::to_owned).collect(),
+        ));
     }
     let draft = read_draft(file)?;
-    let root = draft.root().map_err(failure)?;
-    let genesis = draft.genesis().map_err(failure)?;
+    let root = draft.root().map_err(draft_failure)?;
+    let genesis = draft.genesis().map_err(draft_failure)?;
     let addresses = draft.addresses().map(str::to_owned).collect();
-    Ok(RootSummary::of(&root, Some((addresses, &genesis)), Vec::new()))
+    Ok(RootSummary::new(&root, Some((addresses, &genesis)), Vec::new()))
 }
 
 fn sign(
@@ -118,32 +122,32 @@ fn sign(
     fingerprint: &str,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    let root = read_draft(draft)?.root().map_err(failure)?;
-    let envelope = sign_into(file, &root, fingerprint, |earlier| {
+    let root = read_draft(draft)?.root().map_err(draft_failure)?;
+    let envelope = add_signature_to_file(file, &root, fingerprint, |earlier| {
         let key = read_secret_key(owner_key).map_err(Failure::refused)?;
-        root.sign(earlier, &key).map_err(|error| refused(file, error))
+        root.sign(earlier, &key).map_err(|error| file_refusal(file, error))
     })?;
-    output.event(&RootSignatureStatus::of(file, &root, &envelope))?;
+    output.event(&RootSignatureStatus::new(file, &root, &envelope))?;
     Ok(ExitCode::Done)
 }
 
 fn check(file: &Path, output: CliOutput) -> Result<ExitCode, Failure> {
     let (root, envelope) = read_unverified(file)?;
-    let signed = RootSignatureStatus::of(file, &root, &envelope);
+    let signed = RootSignatureStatus::new(file, &root, &envelope);
     expiry_warning(&root).map_or(Ok(()), |warning| output.warn(warning))?;
     if !signed.is_enough {
         output.event(&signed)?;
         return Ok(ExitCode::Degraded);
     }
-    VerifiedRoot::pinned(&envelope.to_json()).map_err(|error| refused(file, error))?;
+    VerifiedRoot::verify_pinned(&envelope.to_json()).map_err(|error| file_refusal(file, error))?;
     output.event(&signed)?;
     Ok(ExitCode::Done)
 }
 
 fn read_unverified(file: &Path) -> Result<(Root, Envelope), Failure> {
     let bytes = read_envelope(file)?;
-    let envelope = Envelope::from_json(&bytes).map_err(|error| refused(file, error))?;
-    let root = from_strict_json(envelope.unverified_body()).map_err(|error| refused(file, error))?;
+    let envelope = Envelope::from_json(&bytes).map_err(|error| file_refusal(file, error))?;
+    let root = from_strict_json(envelope.unverified_body()).map_err(|error| file_refusal(file, error))?;
     Ok((root, envelope))
 }
 
@@ -159,8 +163,8 @@ struct RootSignatureStatus {
 }
 
 impl RootSignatureStatus {
-    fn of(file: &Path, root: &Root, envelope: &Envelope) -> Self {
-        let signed_by: Vec<String> = root.signed_by(envelope).map(str::to_owned).collect();
+    fn new(file: &Path, root: &Root, envelope: &Envelope) -> Self {
+        let signed_by: Vec<String> = root.signing_owners(envelope).map(str::to_owned).collect();
         let needed = root.owner_threshold;
         let is_enough = signed_by.len() >= needed as usize;
         Self { file: file.display().to_string(), signed_by, needed, is_enough, is_first: root.v == 1 }
@@ -211,7 +215,7 @@ struct RootSummaryEntry {
 }
 
 impl RootSummary {
-    fn of(root: &Root, draft: Option<(Vec<String>, &Genesis)>, signed_by: Vec<String>) -> Self {
+    fn new(root: &Root, draft: Option<(Vec<String>, &Genesis)>, signed_by: Vec<String>) -> Self {
         let (addresses, genesis) = draft.unzip();
         let addresses: Vec<String> =
             addresses.unwrap_or_else(|| root.replicas.iter().filter_map(|it| it.address.clone()).collect());

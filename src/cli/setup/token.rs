@@ -126,7 +126,7 @@ fn create_token(create: &TokenCreateArgs, output: CliOutput) -> Result<(), Failu
     };
     // Write the secret before registering it. If the write failed afterwards, the registered token would be
     // unusable and need revoking.
-    let written = out.as_ref().map(|path| write_new(path, &token)).transpose()?;
+    let written = out.as_ref().map(|path| write_token_to_new_file(path, &token)).transpose()?;
     if let Err(error) = add_token(&file.tokens, listed.clone()) {
         if let Some(path) = written {
             // Cleanup is best effort, because an unregistered token is harmless.
@@ -139,7 +139,7 @@ fn create_token(create: &TokenCreateArgs, output: CliOutput) -> Result<(), Failu
     Ok(())
 }
 
-fn write_new<'a>(path: &'a PathBuf, token: &Token) -> Result<&'a PathBuf, Failure> {
+fn write_token_to_new_file<'a>(path: &'a PathBuf, token: &Token) -> Result<&'a PathBuf, Failure> {
     let failed = |error| {
         let error = anyhow::Error::new(error).context(format!("cannot write {}", path.display()));
         Failure::failed(error)
@@ -154,7 +154,7 @@ fn token_file_failure(error: TokenFileError) -> Failure {
     match &error {
         TokenFileError::Unknown { .. } | TokenFileError::TooMany(_) => Failure::failed(error),
         TokenFileError::Twice { .. } => {
-            Failure::failed(error).next("choose another name, or revoke that one")
+            Failure::failed(error).with_hint("choose another name, or revoke that one")
         }
         TokenFileError::Missing(_)
         | TokenFileError::Io { .. }
@@ -164,7 +164,7 @@ fn token_file_failure(error: TokenFileError) -> Failure {
     }
 }
 
-fn scopes(token: &ListedToken) -> String {
+fn format_scopes(token: &ListedToken) -> String {
     token.scopes.iter().map(|scope| scope.as_str()).collect::<Vec<_>>().join(",")
 }
 
@@ -184,7 +184,9 @@ impl fmt::Display for TokenCreatedEvent<'_> {
         match (self.secret, self.out) {
             // Print only the token, so that it can be piped into a secret store.
             (Some(secret), _) => f.write_str(secret),
-            (None, Some(path)) => write!(f, "{}: contains the new token for {}", path.display(), self.token.name),
+            (None, Some(path)) => {
+                write!(f, "{}: contains the new token for {}", path.display(), self.token.name)
+            }
             (None, None) => Ok(()),
         }
     }
@@ -200,7 +202,7 @@ struct TokenListEntry<'a> {
 impl fmt::Display for TokenListEntry<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let token = self.token;
-        write!(f, "{}: {}", token.name, scopes(token))?;
+        write!(f, "{}: {}", token.name, format_scopes(token))?;
         if !token.sources.is_empty() {
             let sources: Vec<&str> = token.sources.iter().map(SourceId::as_str).collect();
             write!(f, " as {}", sources.join(","))?;

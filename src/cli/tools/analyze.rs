@@ -13,7 +13,7 @@ use std::fs;
 use anyhow::Context as _;
 
 pub use self::scoring::AnalyzeArgs;
-use self::scoring::{detector, score};
+use self::scoring::{build_detector, score};
 use crate::{
     ExitCode, Failure,
     output::{CliOutput, is_stdout},
@@ -26,7 +26,7 @@ use crate::{
 pub fn run(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let Some(out) = &arguments.out else { return suggest::run(arguments, output) };
     let input = &arguments.input;
-    let detector = detector(arguments)?;
+    let detector = build_detector(arguments)?;
     if input.is_dir() {
         return batch::run(arguments, &detector, out, output);
     }

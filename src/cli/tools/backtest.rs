@@ -14,7 +14,7 @@ use std::{
 
 use crate::{
     ExitCode, Failure,
-    common::{cluster::target, runtime::run_async, table_file},
+    common::{cluster::parse_target, runtime::run_async, table_file},
     output::{CliOutput, print_error, terminal_width},
 };
 use quorate_backtest::{
@@ -104,7 +104,7 @@ struct QueueFlags {
     #[arg(long, value_name = "SPAN", default_value = "2m", value_parser = parse_duration)]
     wait_bound: Millis,
     /// The target that represents the worker pool; optional if the policy file has only one pool
-    #[arg(long, value_name = "NAME", value_parser = target)]
+    #[arg(long, value_name = "NAME", value_parser = parse_target)]
     target: Option<TargetId>,
     /// Interval between the queue's metric exports [default: every step]
     #[arg(long, value_name = "SPAN", value_parser = parse_duration)]
@@ -164,7 +164,7 @@ pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Fail
     let mut plant = ProcessPlant::start(&arguments.plant, arguments.time_out).map_err(|error| {
         Failure::failed(anyhow::Error::new(error).context("cannot start a shell for the plant"))
     })?;
-    let stopper = plant.stopper();
+    let stopper = plant.stop_handle();
     std::thread::spawn(move || {
         run_async(async {
             wait_for_shutdown_request().await;
@@ -205,7 +205,7 @@ fn run_and_print_plans(
     let mut planned: BTreeSet<String> = BTreeSet::new();
     let mut watch = |event: BacktestEvent<'_>| match event {
         BacktestEvent::Logged(after, plan) if reported.is_ok() => {
-            reported = output.event(&PlanLine::of(after, plan)).map_err(Failure::from);
+            reported = output.event(&PlanLine::from_plan(after, plan)).map_err(Failure::from);
         }
         BacktestEvent::Decided(_, decided) => {
             for PolicyReport { policy, decision } in &decided.report.policies {
@@ -229,7 +229,7 @@ fn run_and_print_plans(
 }
 
 fn report_outcome(followed: &BacktestOutcome, output: CliOutput) -> Result<ExitCode, Failure> {
-    output.event(&EndLine::of(followed))?;
+    output.event(&EndLine::from_outcome(followed))?;
     match &followed.finished.ended {
         BacktestEndReason::Done | BacktestEndReason::TimeOver => Ok(ExitCode::Done),
         BacktestEndReason::Failed(failure) => Err(Failure::failed(failure.clone())),
@@ -256,11 +256,11 @@ fn run_queue(
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     let flags = &arguments.queue;
-    let pool = QueuePoolTarget::of(genesis, flags.target.as_ref())?;
+    let pool = QueuePoolTarget::from_genesis(genesis, flags.target.as_ref())?;
     let jobs = read_jobs(flags)?;
     let queue = QueueSettings { start_up: flags.start_up, wait_bound: flags.wait_bound };
     let fresh = QueuePlant::new(queue, pool.target.clone(), Arc::clone(&jobs), pool.initial);
-    let mut plant = fresh.clone().exporting_every(flags.export_every.unwrap_or(Millis::ZERO));
+    let mut plant = fresh.clone().with_export_interval(flags.export_every.unwrap_or(Millis::ZERO));
     let followed = run_and_print_plans(genesis, settings, &mut plant, output)?;
     let ended = report_outcome(&followed, output);
     if !flags.compare || ended.is_err() {
@@ -274,22 +274,25 @@ fn run_queue(
         at_most: arguments.at_most,
     };
     output.human_line(ComparisonRow::HEADING)?;
-    output.event(&ComparisonRow::of("quorate".to_owned(), Ok(measured(&plant, &followed.finished))))?;
+    output.event(&ComparisonRow::new(
+        "quorate".to_owned(),
+        Ok(collect_queue_result(&plant, &followed.finished)),
+    ))?;
     for seconds in EXPORT_INTERVALS_S {
         let rule = format!("quorate, metrics every {seconds} s");
-        progress(&rule);
-        let mut plant = fresh.clone().exporting_every(Millis::from_secs(seconds));
+        print_progress(&rule);
+        let mut plant = fresh.clone().with_export_interval(Millis::from_secs(seconds));
         let finished =
             run_loop(genesis, settings, &mut plant, &mut |_| {}).map_err(Failure::configuration)?;
-        output.event(&ComparisonRow::of(rule, Ok(measured(&plant, &finished))))?;
+        output.event(&ComparisonRow::new(rule, Ok(collect_queue_result(&plant, &finished))))?;
     }
-    compare(&world, &pool, &flags.tracking_target, output)?;
+    print_baseline_rows(&world, &pool, &flags.tracking_target, output)?;
     ended
 }
 
-fn measured(queue: &QueuePlant, finished: &BacktestResult) -> BaselineResult {
+fn collect_queue_result(queue: &QueuePlant, finished: &BacktestResult) -> BaselineResult {
     BaselineResult {
-        account: queue.account(),
+        account: queue.cost_and_violations(),
         totals: *queue.totals(),
         is_done: finished.ended == BacktestEndReason::Done,
         ended_ms: finished.after.as_millis(),
@@ -297,7 +300,7 @@ fn measured(queue: &QueuePlant, finished: &BacktestResult) -> BaselineResult {
 }
 
 /// Prints the current step if the output is a terminal, because a comparison takes minutes.
-fn progress(rule: &str) {
+fn print_progress(rule: &str) {
     if terminal_width().is_some() {
         print_error(format_args!("... {rule}"));
     }
@@ -305,35 +308,35 @@ fn progress(rule: &str) {
 
 /// Prints the baseline rows of the comparison: target tracking, static pools, perfect foresight, and job time
 /// without idle time.
-fn compare(
+fn print_baseline_rows(
     world: &BaselineScenario,
     pool: &QueuePoolTarget,
     targets: &[u8],
     output: CliOutput,
 ) -> Result<(), Failure> {
-    let tell = |rule: String, measured| output.event(&ComparisonRow::of(rule, measured));
+    let tell = |rule: String, measured| output.event(&ComparisonRow::new(rule, measured));
     for percent in targets {
         let mut rule = TargetTracking::new(u64::from(*percent), pool.initial, (pool.min, pool.max));
         let measured = world.measure(pool.initial, &mut rule);
         tell(format!("target tracking {percent} %"), Ok(measured))?;
     }
     let mean = world.mean_workers();
-    tell(format!("static, the mean: {mean}"), Ok(world.fixed(mean)))?;
-    progress("the smallest static pool without violations");
-    let smallest = world.smallest(MAX_STATIC_WORKERS);
+    tell(format!("static, the mean: {mean}"), Ok(world.measure_fixed_pool(mean)))?;
+    print_progress("the smallest static pool without violations");
+    let smallest = world.find_smallest_fixed_pool(MAX_STATIC_WORKERS);
     let workers = smallest.map_or_else(|| "none".to_owned(), |(workers, _)| workers.to_string());
     let serves = smallest.map(|(_, measured)| measured).ok_or("no static pool size avoids violations");
     tell(format!("static, the smallest that serves: {workers}"), serves)?;
-    progress("foresight");
+    print_progress("foresight");
     let most = smallest.map_or(pool.max, |(workers, _)| workers);
     tell(
         "foresight".to_owned(),
-        world.foresight(most).ok_or("the search found no schedule without a violation"),
+        world.measure_foresight(most).ok_or("the search found no schedule without a violation"),
     )?;
     output.event(&ComparisonRow {
         rule: "the work alone".to_owned(),
         violation_minutes: None,
-        worker_hours: hours(world.work_ms()),
+        worker_hours: millis_to_hours(world.work_ms()),
         longest_wait_s: None,
         why: None,
     })?;
@@ -349,7 +352,7 @@ struct QueuePoolTarget {
 }
 
 impl QueuePoolTarget {
-    fn of(genesis: &Genesis, named: Option<&TargetId>) -> Result<Self, Failure> {
+    fn from_genesis(genesis: &Genesis, named: Option<&TargetId>) -> Result<Self, Failure> {
         let pool = |target: &Target| match target.kind {
             TargetKind::Pool { initial, min, max, .. } => {
                 Some(Self { target: target.id.clone(), initial, min, max })
@@ -407,7 +410,7 @@ struct PlanLine {
 }
 
 impl PlanLine {
-    fn of(after: Millis, plan: &Plan) -> Self {
+    fn from_plan(after: Millis, plan: &Plan) -> Self {
         Self {
             after_ms: after.as_millis(),
             target: plan.target.clone(),
@@ -443,7 +446,7 @@ struct EndLine<'a> {
 }
 
 impl<'a> EndLine<'a> {
-    fn of(followed: &'a BacktestOutcome) -> Self {
+    fn from_outcome(followed: &'a BacktestOutcome) -> Self {
         let BacktestOutcome { finished, idle } = followed;
         let (ended, why) = match &finished.ended {
             BacktestEndReason::Done => ("done", None),
@@ -473,7 +476,7 @@ impl fmt::Display for EndLine<'_> {
         };
         write!(f, "{ended} after {} s, {} plans logged", self.after_ms / 1000, self.plans)?;
         if let Some(account) = &self.account {
-            let (minutes, hours) = (account.violation_minutes, hours(account.worker_ms));
+            let (minutes, hours) = (account.violation_minutes, millis_to_hours(account.worker_ms));
             write!(f, "\n  {minutes} violation minutes, {hours:.2} worker-hours")?;
         }
         for desired in self.desired {
@@ -506,7 +509,7 @@ impl ComparisonRow {
     const HEADING: &'static str =
         "rule                                 violation minutes   worker-hours   longest wait s";
 
-    fn of(rule: String, measured: Result<BaselineResult, &'static str>) -> Self {
+    fn new(rule: String, measured: Result<BaselineResult, &'static str>) -> Self {
         let unfinished = "jobs remained at the time limit; increase --max-time";
         let why = match measured {
             Ok(BaselineResult { is_done, .. }) => (!is_done).then_some(unfinished),
@@ -517,7 +520,7 @@ impl ComparisonRow {
             rule,
             why,
             violation_minutes: measured.map(|measured| measured.account.violation_minutes),
-            worker_hours: hours(measured.map_or(0, |measured| measured.account.worker_ms)),
+            worker_hours: millis_to_hours(measured.map_or(0, |measured| measured.account.worker_ms)),
             longest_wait_s: measured.map(|measured| measured.totals.longest_wait_ms / 1000),
         }
     }
@@ -533,6 +536,6 @@ impl fmt::Display for ComparisonRow {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "the value is only displayed, and is far below 2^53")]
-fn hours(worker_ms: u64) -> f64 {
+fn millis_to_hours(worker_ms: u64) -> f64 {
     worker_ms as f64 / 3_600_000.0
 }

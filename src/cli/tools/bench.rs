@@ -385,7 +385,10 @@ impl fmt::Display for CycleReport {
         let line = |name: &str, quantiles: &Quantiles| {
             let millis = |micros: u32| f64::from(micros) / 1e3;
             let (p50, p99) = (millis(quantiles.p50_us), millis(quantiles.p99_us));
-            format!("  to {name:<22} p50 {p50:>7.1} ms, p99 {p99:>7.1} ms, over {} measurements", quantiles.count)
+            format!(
+                "  to {name:<22} p50 {p50:>7.1} ms, p99 {p99:>7.1} ms, over {} measurements",
+                quantiles.count
+            )
         };
         writeln!(f, "{}", line("the certificate", &figures.certified))?;
         writeln!(f, "{}", line("the logged plan", &figures.logged))?;

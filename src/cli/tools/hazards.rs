@@ -61,12 +61,18 @@ pub struct HazardsArgs {
 /// Returns a [`Failure`] if a file cannot be read or the input contains no event.
 pub fn run(arguments: &HazardsArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let mut recording = LineageRecording::default();
-    arguments.inputs.iter().try_for_each(|input| recording.read_all(input)).map_err(Failure::failed)?;
+    arguments
+        .inputs
+        .iter()
+        .try_for_each(|input| recording.read_recursively(input))
+        .map_err(Failure::failed)?;
     let LineageRecording { events, skipped, .. } = recording;
     if events.is_empty() {
         let why = skipped.iter().next().map(|first| format!(" ({})", first.example)).unwrap_or_default();
         let failure = Failure::failed(anyhow!("the input contains no OpenLineage run event{why}"));
-        return Err(failure.next("record events with OpenLineage's file transport, as docs/hazards.md shows"));
+        return Err(
+            failure.with_hint("record events with OpenLineage's file transport, as docs/hazards.md shows")
+        );
     }
     let (count, least) =
         (events.len(), if arguments.all { Confidence::Possible } else { Confidence::Observed });
@@ -108,7 +114,7 @@ struct LineageRecording {
 
 impl LineageRecording {
     /// Reads a file or a directory. By default OpenLineage's file transport writes a file for each event.
-    fn read_all(&mut self, path: &Path) -> anyhow::Result<()> {
+    fn read_recursively(&mut self, path: &Path) -> anyhow::Result<()> {
         let unreadable = || format!("cannot read {}", path.display());
         if !path.is_dir() {
             return self.read(path).with_context(unreadable);
@@ -120,7 +126,7 @@ impl LineageRecording {
         let entries: BTreeSet<PathBuf> = entries.with_context(unreadable)?;
         for entry in entries {
             if entry.is_dir() || entry.is_file() {
-                self.read_all(&entry)?;
+                self.read_recursively(&entry)?;
             } else {
                 self.skipped
                     .note(Flaw::BadEvent, format_args!("{}: it is not a regular file", entry.display()));
@@ -189,11 +195,12 @@ impl LineageRecording {
         Ok(())
     }
 
-    fn add(&mut self, document: &[u8], index: &dyn Display) {
+    fn add(&mut self, document: &[u8], location: &dyn Display) {
         if document.trim_ascii().is_empty() {
             return;
         }
-        let mut skip = |why: &dyn Display| self.skipped.note(Flaw::BadEvent, format_args!("{index}: {why}"));
+        let mut skip =
+            |why: &dyn Display| self.skipped.note(Flaw::BadEvent, format_args!("{location}: {why}"));
         // Marquez wraps the event list in an object.
         let page = document
             .trim_ascii_start()
@@ -226,7 +233,7 @@ mod tests {
         std::os::unix::fs::symlink(top, below.join("circle")).expect("the directory is writable");
         std::os::unix::fs::symlink("nowhere", top.join("broken")).expect("the directory is writable");
         let mut recording = LineageRecording::default();
-        recording.read_all(top).expect("it can be read");
+        recording.read_recursively(top).expect("it can be read");
         assert_eq!((recording.events.len(), recording.skipped.count(Flaw::BadEvent)), (5, 1));
     }
 }

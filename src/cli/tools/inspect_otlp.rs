@@ -46,7 +46,13 @@ pub fn run(arguments: &InspectOtlpArgs, output: CliOutput) -> Result<ExitCode, F
     let requests = recording::read(&arguments.recording).map_err(Failure::failed)?;
     let totals = totals::totals(&requests);
     for ((key, kind), summary) in &totals.series {
-        output.event(&InspectedSeries::of(key, *kind, summary, totals.rises.get(key), arguments.identity))?;
+        output.event(&InspectedSeries::new(
+            key,
+            *kind,
+            summary,
+            totals.rises.get(key),
+            arguments.identity,
+        ))?;
     }
     for (n, error) in &totals.refused_requests {
         output::print_error(format_args!("request {n} is refused: {error}"));
@@ -84,7 +90,7 @@ struct InspectedSeries<'a> {
 }
 
 impl<'a> InspectedSeries<'a> {
-    fn of(
+    fn new(
         key: &'a SeriesKey,
         kind: MetricKind,
         summary: &SeriesSummary,
@@ -94,12 +100,15 @@ impl<'a> InspectedSeries<'a> {
         let (increase, sum_increase, p99, last) = match summary {
             SeriesSummary::Level { last, .. } => {
                 let rise = rise.filter(|_| kind == MetricKind::Sum);
-                (rise.map(|rise| number(*rise)), None, None, Some(number(*last)))
+                (rise.map(|rise| to_json_number(*rise)), None, None, Some(to_json_number(*last)))
             }
-            SeriesSummary::Increase { increase, .. } => (Some(number(*increase)), None, None, None),
-            SeriesSummary::Distribution { count, sum, buckets, .. } => {
-                (Some((*count).into()), Some(number(*sum)), buckets.quantile(990).map(number), None)
-            }
+            SeriesSummary::Increase { increase, .. } => (Some(to_json_number(*increase)), None, None, None),
+            SeriesSummary::Distribution { count, sum, buckets, .. } => (
+                Some((*count).into()),
+                Some(to_json_number(*sum)),
+                buckets.quantile(990).map(to_json_number),
+                None,
+            ),
             SeriesSummary::Awaited(_) => (None, None, None, None),
         };
         Self {
@@ -161,7 +170,7 @@ const fn type_name(kind: MetricKind) -> &'static str {
 }
 
 /// Converts a quantity to a JSON integer if it is whole, and to the nearest `f64` otherwise.
-fn number(value: Quantity) -> serde_json::Number {
+fn to_json_number(value: Quantity) -> serde_json::Number {
     let double = || serde_json::Number::from_f64(value.to_f64());
     value.to_i64().map(Into::into).or_else(double).unwrap_or_else(|| 0.into())
 }

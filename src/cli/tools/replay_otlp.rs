@@ -158,7 +158,7 @@ pub async fn run(arguments: ReplayOtlpArgs, output: CliOutput) -> Result<ExitCod
     };
     let summary = replay.send_all(requests, output).await?;
     output.event(&summary)?;
-    Ok(match (summary.accepted(), summary.requests) {
+    Ok(match (summary.accepted_count(), summary.requests) {
         (taken, requests) if taken == requests => ExitCode::Done,
         (0, _) => ExitCode::Failed,
         (_, _) => ExitCode::Degraded,
@@ -187,7 +187,7 @@ impl Replay {
         requests: Vec<RecordedRequest>,
         output: CliOutput,
     ) -> Result<ReplaySummary, Failure> {
-        let indices = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
+        let permits = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
         let mut sending = JoinSet::new();
         let (all, last) = (requests.len(), requests.last().map_or(0, |request| request.received_at_ms));
         let mut next_mark = 10;
@@ -196,11 +196,11 @@ impl Replay {
             let elapsed = Duration::from_millis(self.clock.elapsed().as_millis());
             tokio::time::sleep(due.saturating_sub(elapsed)).await;
             let received_at_ms = request.received_at_ms;
-            let index = Arc::clone(&indices).acquire_owned().await;
+            let permit = Arc::clone(&permits).acquire_owned().await;
             let (client, to, shift) = (self.client.clone(), self.to.clone(), self.shift);
             sending.spawn(async move {
                 let sent = send(&client, &to, &request, shift).await;
-                drop(index);
+                drop(permit);
                 sent
             });
             while let Some(sent) = sending.try_join_next() {
@@ -234,7 +234,7 @@ impl Replay {
                 // running.
                 if self.summary.requests == 1 || self.unanswered >= GIVE_UP_AFTER {
                     let next = "is `quorate dev`, a relay or a replica running there?";
-                    return Err(Failure::failed(error).next(next));
+                    return Err(Failure::failed(error).with_hint(next));
                 }
             }
             ReplayOutcome::Unreadable => self.summary.unreadable += 1,
@@ -284,7 +284,7 @@ struct ReplaySummary {
 }
 
 impl ReplaySummary {
-    fn accepted(&self) -> u64 {
+    fn accepted_count(&self) -> u64 {
         self.answers.range(200..300).map(|(_, requests)| requests).sum()
     }
 }
@@ -295,7 +295,7 @@ impl fmt::Display for ReplaySummary {
             f,
             "replay: done in {} s: {} of {} requests accepted",
             self.seconds,
-            self.accepted(),
+            self.accepted_count(),
             self.requests
         )?;
         for (status, requests) in self.answers.iter().filter(|(status, _)| !(200..300).contains(*status)) {

@@ -26,7 +26,7 @@ pub(super) struct ClosingEntry {
 }
 
 impl ClosingEntry {
-    pub(super) fn of(closing: &ClosingStatement) -> Self {
+    pub(super) fn from_statement(closing: &ClosingStatement) -> Self {
         let proof = borsh::to_vec(closing).expect("writing to memory does not fail");
         Self {
             replica: closing.vote.voter.to_string(),
@@ -37,17 +37,17 @@ impl ClosingEntry {
 
     /// Returns whether this entry is from the same epoch as `closing` but from a different replica.
     pub(super) fn can_coexist_with(&self, closing: &ClosingStatement, epoch: &VerifiedRoot) -> bool {
-        self.replica != closing.vote.voter.to_string() && self.read(epoch).is_ok()
+        self.replica != closing.vote.voter.to_string() && self.decode_and_verify(epoch).is_ok()
     }
 
-    fn read(&self, before: &VerifiedRoot) -> Result<ClosingStatement, DraftError> {
+    fn decode_and_verify(&self, before: &VerifiedRoot) -> Result<ClosingStatement, DraftError> {
         let Self { replica, height: _, proof } = self;
         let epoch = before.committee().epoch();
         let refused = || DraftError::NotClosed { replica: replica.clone(), epoch };
         let bytes = BASE64_STANDARD.decode(proof).map_err(|_| refused())?;
         let closing: ClosingStatement = borsh::from_slice(&bytes).map_err(|_| refused())?;
         let closing = closing.verify(before.committee()).map_err(|_| refused())?.into_inner();
-        if *self == Self::of(&closing) { Ok(closing) } else { Err(refused()) }
+        if *self == Self::from_statement(&closing) { Ok(closing) } else { Err(refused()) }
     }
 }
 
@@ -93,13 +93,13 @@ pub enum DraftRecoveryError {
 
 /// Returns the state from which the next epoch starts after a loss of quorum. Returns `None` if no replica
 /// has closed the previous epoch, which then ends normally through consensus.
-pub(super) fn recovery(
+pub(super) fn find_recovery_point(
     closed: &[ClosingEntry],
     before: &VerifiedRoot,
     next: &[RootReplica],
 ) -> Result<Option<RecoveryPoint>, DraftError> {
     let closings: Vec<ClosingStatement> =
-        closed.iter().map(|text| text.read(before)).collect::<Result<_, _>>()?;
+        closed.iter().map(|text| text.decode_and_verify(before)).collect::<Result<_, _>>()?;
     for (index, one) in closings.iter().enumerate() {
         let contradicts = |other: &&ClosingStatement| {
             let (one, other) = (one.vote.checkpoint, other.vote.checkpoint);
@@ -135,7 +135,7 @@ pub(super) fn recovery(
 mod tests {
     use base64::Engine as _;
 
-    use super::{BASE64_STANDARD, Checkpoint, ClosingEntry, ClosingStatement, recovery};
+    use super::{BASE64_STANDARD, Checkpoint, ClosingEntry, ClosingStatement, find_recovery_point};
     use quorate_consensus::{CheckpointVote, StableCheckpoint, StateSnapshot};
     use quorate_documents::{
         fixtures::{replica_keys, verified_root},
@@ -143,14 +143,15 @@ mod tests {
     };
     use quorate_types::{Digest, Height, ReplicaIndex, View};
 
-    fn closing(index: u16, height: u64, state: &[u8]) -> ClosingStatement {
+    fn closing_statement(index: u16, height: u64, state: &[u8]) -> ClosingStatement {
         let checkpoint = Checkpoint {
             height: Height::new(height),
             view: View::new(height),
             block: Digest::of(b"block"),
-            state: StateSnapshot::of(state).expect("it is small").id(),
+            state: StateSnapshot::from_bytes(state).expect("it is small").id(),
         };
-        let signed = StableCheckpoint::signed(verified_root().committee(), checkpoint, &replica_keys());
+        let signed =
+            StableCheckpoint::sign_with_keys(verified_root().committee(), checkpoint, &replica_keys());
         let (voter, signature) = signed.certificate.signatures[usize::from(index)];
         ClosingStatement { vote: CheckpointVote { checkpoint, voter, signature }, qc: signed.qc }
     }
@@ -161,15 +162,15 @@ mod tests {
         let before = verified_root();
         let next: Vec<RootReplica> =
             kept.iter().map(|index| before.root().replicas[*index].clone()).collect();
-        let closed: Vec<_> = closed.iter().map(ClosingEntry::of).collect();
-        let recovery = recovery(&closed, &before, &next).map_err(|error| error.to_string())?;
+        let closed: Vec<_> = closed.iter().map(ClosingEntry::from_statement).collect();
+        let recovery = find_recovery_point(&closed, &before, &next).map_err(|error| error.to_string())?;
         Ok(recovery.map(|recovery| recovery.height.number()))
     }
 
     #[test]
     fn the_next_epoch_starts_from_the_newest_state_once_the_previous_one_cannot_commit() {
         let all = [0, 1, 2, 3];
-        let [old, new] = [closing(0, 7, b"old"), closing(1, 9, b"new")];
+        let [old, new] = [closing_statement(0, 7, b"old"), closing_statement(1, 9, b"new")];
         assert_eq!(recovery_height(&[], &all), Ok(None), "the quorum ends the epoch normally");
         assert_eq!(
             recovery_height(&[old.clone(), new.clone()], &all),
@@ -184,7 +185,7 @@ mod tests {
         for (closed, kept, why) in [
             (vec![old.clone()], &all[..], "r1, r2, r3 could still commit blocks in epoch 1"),
             (
-                vec![old.clone(), closing(2, 7, b"other")],
+                vec![old.clone(), closing_statement(2, 7, b"other")],
                 &all,
                 "r0 and r2 signed different checkpoints for height 7",
             ),
@@ -197,8 +198,8 @@ mod tests {
 
     #[test]
     fn an_entry_that_the_replica_did_not_sign_in_this_epoch_is_rejected() {
-        let (before, closing) = (verified_root(), closing(0, 7, b"state"));
-        let good = ClosingEntry::of(&closing);
+        let (before, closing) = (verified_root(), closing_statement(0, 7, b"state"));
+        let good = ClosingEntry::from_statement(&closing);
         let vote = CheckpointVote { voter: ReplicaIndex::new(1), ..closing.vote.clone() };
         let forged = ClosingStatement { vote, ..closing.clone() };
         let qc = quorate_consensus::QuorumCertificate { signatures: Vec::new(), ..closing.qc.clone() };
@@ -208,13 +209,13 @@ mod tests {
             ClosingEntry { replica: "r1".to_owned(), ..good.clone() },
             ClosingEntry { proof: "?".to_owned(), ..good.clone() },
             ClosingEntry { proof: BASE64_STANDARD.encode(b"something"), ..good.clone() },
-            ClosingEntry::of(&forged),
-            ClosingEntry::of(&unproven),
+            ClosingEntry::from_statement(&forged),
+            ClosingEntry::from_statement(&unproven),
         ] {
-            let refused = recovery(std::slice::from_ref(&bad), &before, &before.root().replicas);
+            let refused = find_recovery_point(std::slice::from_ref(&bad), &before, &before.root().replicas);
             let reported = refused.expect_err("the entry is invalid").to_string();
             assert!(reported.contains(&format!("the [[closed]] entry of {}", bad.replica)), "{reported}");
         }
-        assert!(recovery(&[good], &before, &before.root().replicas[..3]).is_ok());
+        assert!(find_recovery_point(&[good], &before, &before.root().replicas[..3]).is_ok());
     }
 }

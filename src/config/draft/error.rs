@@ -101,6 +101,6 @@ pub enum DraftError {
     Root(#[from] UnsignedRootError),
 }
 
-pub(super) fn missing(what: impl Into<String>) -> DraftError {
+pub(super) fn missing_part_error(what: impl Into<String>) -> DraftError {
     DraftError::Missing(what.into())
 }

@@ -39,11 +39,11 @@ pub(super) fn verify_entry(
         Err(error) => return Err(DraftError::Key { party, role, name, error }),
     };
     let signed = proof_payload(&party, role, &name, *raw);
-    let is_proven = signature(proof).is_some_and(|proof| key.verify(&signed, &proof).is_ok());
+    let is_proven = parse_signature(proof).is_some_and(|proof| key.verify(&signed, &proof).is_ok());
     if is_proven || stands { Ok(key) } else { Err(DraftError::Unproven { party, role, name }) }
 }
 
 /// Parses a signature from 128 lower-case hexadecimal digits.
-fn signature(hex: &str) -> Option<Signature> {
+fn parse_signature(hex: &str) -> Option<Signature> {
     Some(Signature::from_bytes(base16ct::lower::decode_vec(hex).ok()?.try_into().ok()?))
 }

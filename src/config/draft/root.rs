@@ -3,9 +3,10 @@
 use jiff::{civil::Date, tz::TimeZone};
 
 use super::{
-    Draft, DraftError, DraftKey, DraftParty, KeyRole, closings::recovery, error::missing, proof::verify_entry,
+    Draft, DraftError, DraftKey, DraftParty, KeyRole, closings::find_recovery_point,
+    error::missing_part_error, proof::verify_entry,
 };
-use crate::bootstrap::shared_address;
+use crate::bootstrap::find_duplicate_address;
 use quorate_consensus::limits::MIN_CHECKPOINT_INTERVAL;
 use quorate_documents::{
     root::{EpochParameters, Root, RootOperator, RootOwner, RootReplica, UnsignedRootError, VerifiedRoot},
@@ -28,12 +29,12 @@ impl Draft {
     pub fn root(&self) -> Result<Root, DraftError> {
         let genesis = self.genesis()?;
         if self.protocol.is_some() || self.standby {
-            return Err(missing(
+            return Err(missing_part_error(
                 "the first epoch always uses hotstuff-2; only a later root can set `protocol` or `standby`",
             ));
         }
         if !self.parameters()?.is_empty() {
-            return Err(missing(
+            return Err(missing_part_error(
                 "a first root takes window, series_limit and checkpoint_interval from the policy file",
             ));
         }
@@ -43,7 +44,7 @@ impl Draft {
             v: 1,
             cluster: Digest::ZERO,
             epoch: Epoch::new(1),
-            owner_threshold: self.threshold(&owners)?,
+            owner_threshold: self.signature_threshold(&owners)?,
             replicas,
             owners,
             operators,
@@ -65,18 +66,18 @@ impl Draft {
     ///
     /// # Errors
     /// Returns [`DraftError`] if the draft is incomplete or invalid.
-    pub fn next(&self, before: &VerifiedRoot) -> Result<Root, DraftError> {
+    pub fn next_root(&self, before: &VerifiedRoot) -> Result<Root, DraftError> {
         let (in_force, committee) = (before.root(), before.committee());
         let DraftMembers { owners, replicas, operators } = self.members(Some(in_force))?;
         let rules = self.rules.unwrap_or_else(|| Self::default_rules(in_force.rules));
-        Rules::numbered(rules).ok_or(DraftError::Rules(rules))?;
+        Rules::from_number(rules).ok_or(DraftError::Rules(rules))?;
         let replicas = assign_indexes(&in_force.replicas, replicas);
         let root = Root {
             v: 2,
             cluster: committee.cluster(),
             epoch: committee.epoch().next(),
-            owner_threshold: self.threshold(&owners)?,
-            recovery: recovery(&self.closed, before, &replicas)?,
+            owner_threshold: self.signature_threshold(&owners)?,
+            recovery: find_recovery_point(&self.closed, before, &replicas)?,
             replicas,
             owners,
             operators,
@@ -88,7 +89,7 @@ impl Draft {
             standby: self.standby,
             parameters: self.parameters()?,
         };
-        root.check_after(before.as_predecessor()).map_err(UnsignedRootError::from)?;
+        root.check_as_successor(before.as_predecessor()).map_err(UnsignedRootError::from)?;
         Ok(root)
     }
 
@@ -107,7 +108,7 @@ impl Draft {
         u32::try_from(CommitteeSize::new(owners).map_or(owners, CommitteeSize::quorum)).unwrap_or(u32::MAX)
     }
 
-    fn threshold(&self, owners: &[RootOwner]) -> Result<u32, DraftError> {
+    fn signature_threshold(&self, owners: &[RootOwner]) -> Result<u32, DraftError> {
         CommitteeSize::new(owners.len())?;
         Ok(self.owners_needed.unwrap_or_else(|| Self::default_threshold(owners.len())))
     }
@@ -118,13 +119,15 @@ impl Draft {
         let (mut owners, mut replicas, mut operators) = (Vec::new(), Vec::new(), Vec::new());
         let proven = |party: &str, role, entry: &DraftKey| verify_entry(party, role, entry, in_force);
         for DraftParty { name: party, owner, replicas: own, operators: acting } in &self.parties {
-            let owner = owner.as_ref().ok_or_else(|| missing(format!("party {party} has no owner key")))?;
+            let owner = owner
+                .as_ref()
+                .ok_or_else(|| missing_part_error(format!("party {party} has no owner key")))?;
             proven(party, KeyRole::Owner, owner)?;
             owners.push(RootOwner { name: party.clone(), ed25519: owner.key });
             for replica in own {
                 let key = proven(party, KeyRole::Replica, replica)?;
                 if replica.name.is_empty() {
-                    return Err(missing(format!(
+                    return Err(missing_part_error(format!(
                         "a replica of party {party} has no address, because the first root does not \
                          store addresses: set each replica's `name` in the draft to its HOST:PORT"
                     )));
@@ -143,10 +146,10 @@ impl Draft {
             }
         }
         if replicas.is_empty() {
-            return Err(missing("no party has added a replica"));
+            return Err(missing_part_error("no party has added a replica"));
         }
         CommitteeSize::new(replicas.len())?;
-        if let Some(address) = shared_address(self.addresses()) {
+        if let Some(address) = find_duplicate_address(self.addresses()) {
             return Err(DraftError::SharedAddress(address.to_owned()));
         }
         Ok(DraftMembers { owners, replicas, operators })
@@ -156,7 +159,7 @@ impl Draft {
         let day = self.expires.parse::<Date>().ok().and_then(|day| day.to_zoned_datetime(TimeZone::UTC).ok());
         let ms = day.and_then(|day| u64::try_from(day.timestamp().as_millisecond()).ok());
         let ms = ms.ok_or_else(|| {
-            missing(format!("expires = {:?} is not a date such as \"2036-12-31\"", self.expires))
+            missing_part_error(format!("expires = {:?} is not a date such as \"2036-12-31\"", self.expires))
         })?;
         Ok(UnixMillis::new(ms))
     }
@@ -165,13 +168,21 @@ impl Draft {
 /// Orders the replicas so that remaining ones keep their indexes and new ones fill the vacated indexes first.
 fn assign_indexes(before: &[RootReplica], mut now: Vec<RootReplica>) -> Vec<RootReplica> {
     let mut take = |old: &RootReplica| {
-        let index = now.iter().position(|replica| replica.ed25519 == old.ed25519)?;
-        Some(now.remove(index))
+        let slot = now.iter().position(|replica| replica.ed25519 == old.ed25519)?;
+        Some(now.remove(slot))
     };
-    let mut indices: Vec<Option<RootReplica>> = before.iter().map(&mut take).collect();
+    let mut slots: Vec<Option<RootReplica>> = before.iter().map(&mut take).collect();
     let mut new = now.into_iter();
-    for free in indices.iter_mut().filter(|index| index.is_none()) {
+    for free in slots.iter_mut().filter(|slot| slot.is_none()) {
         *free = new.next();
     }
-    indices.into_iter().flatten().chain(new).collect()
+    slots.into_iter().flatten().chain(new).collect()
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Draft {
+    pub fn next(&self, before: &VerifiedRoot) -> Result<Root, DraftError> {
+        self.next_root(before)
+    }
 }

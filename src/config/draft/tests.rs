@@ -98,12 +98,12 @@ fn unsigned_entries_are_rejected_and_missing_parts_are_reported() {
 fn in_the_next_root_members_keep_their_indexes_and_only_new_members_need_proofs() {
     let before = verified_root();
     let addresses = ["a:1", "b:1", "c:1", "d:1"].map(str::to_owned);
-    let mut draft = Draft::of(before.root(), &addresses, UnixMillis::new(2_113_000_000_000));
+    let mut draft = Draft::from_root(before.root(), &addresses, UnixMillis::new(2_113_000_000_000));
     assert!(draft.is_next());
     assert_eq!(read(&draft.to_string()), Ok(draft.clone()));
     let keys = |root: &Root| root.replicas.iter().map(|replica| replica.ed25519).collect::<Vec<_>>();
     let mut expected = keys(before.root());
-    let next = draft.next(&before).expect("nothing changes");
+    let next = draft.next_root(&before).expect("nothing changes");
     assert_eq!((keys(&next), next.rules), (expected.clone(), Some(2)));
     let text = format!("window = \"30s\"\nseries_limit = 500\ncheckpoint_interval = 900\n{draft}");
     let other = read(&text).expect("it can be read");
@@ -113,13 +113,13 @@ fn in_the_next_root_members_keep_their_indexes_and_only_new_members_need_proofs(
         series_limit: Some(500),
         checkpoint_interval: Some(900),
     };
-    assert_eq!(other.next(&before).expect("members are the same").parameters, parameters);
+    assert_eq!(other.next_root(&before).expect("members are the same").parameters, parameters);
 
     draft.replace(expected[1], "e:1", &key(50)).expect("it is there");
     assert!(matches!(draft.replace(expected[1], "f:1", &key(51)), Err(DraftError::Missing(_))));
     let hex = |seed| Digest::from_bytes(key(seed).public().to_bytes());
     expected[1] = hex(50);
-    assert_eq!(keys(&draft.next(&before).expect("one replica was replaced")), expected);
+    assert_eq!(keys(&draft.next_root(&before).expect("one replica was replaced")), expected);
 
     let text = draft.to_string();
     for (text, why) in [
@@ -127,7 +127,7 @@ fn in_the_next_root_members_keep_their_indexes_and_only_new_members_need_proofs(
         (text.replace("rules = 2", "rules = 9"), "rules = 9: this version of quorate supports rules 1 to 3"),
         (format!("checkpoint_interval = 9\n{text}"), "checkpoint_interval is 9, and must be at least"),
     ] {
-        let refused = read(&text).expect("it can be read").next(&before).expect_err("it is wrong");
+        let refused = read(&text).expect("it can be read").next_root(&before).expect_err("it is wrong");
         assert!(refused.to_string().contains(why), "{refused}");
     }
 }
@@ -141,12 +141,12 @@ fn the_next_root_keeps_the_current_rules_but_upgrades_from_rules_1() {
             Root { rules: Some(in_force), ..next_root() }.to_bytes(),
             &owner_keys(),
         );
-        let before = VerifiedRoot::following(first.as_predecessor(), &envelope).expect("it follows");
-        let mut draft = Draft::of(before.root(), &addresses, UnixMillis::new(2_113_000_000_000));
+        let before = VerifiedRoot::verify_successor(first.as_predecessor(), &envelope).expect("it follows");
+        let mut draft = Draft::from_root(before.root(), &addresses, UnixMillis::new(2_113_000_000_000));
         assert_eq!(draft.rules(), Some(expected));
         draft.rules = None;
-        assert_eq!(draft.next(&before).expect("it is complete").rules, Some(expected));
+        assert_eq!(draft.next_root(&before).expect("it is complete").rules, Some(expected));
         draft.set_rules(3);
-        assert_eq!(draft.next(&before).expect("it is complete").rules, Some(3));
+        assert_eq!(draft.next_root(&before).expect("it is complete").rules, Some(3));
     }
 }

@@ -27,7 +27,7 @@ pub(super) fn check_then(
     let whole = then.span();
     let then = then.into_inner();
     let named = then.target.as_ref().map(|id| find_target(id, targets, source)).transpose()?;
-    let index = then.target.as_ref().map_or(whole.clone(), Spanned::span);
+    let error_span = then.target.as_ref().map_or(whole.clone(), Spanned::span);
     if named.is_none() && policy.for_each.is_none() {
         return Err(source.error(whole, "missing field `target`"));
     }
@@ -40,7 +40,7 @@ pub(super) fn check_then(
     let expiry =
         then.expiry.as_ref().map_or(DEFAULT_EXPIRY.plus(approvals.within), |expiry| expiry.get_ref().0);
     if !(parameters.activation_limit.plus(approvals.within)..=LONGEST_EXPIRY).contains(&expiry) {
-        let index = then.expiry.as_ref().map_or(index, Spanned::span);
+        let error_span = then.expiry.as_ref().map_or(error_span, Spanned::span);
         let limit = format_duration(parameters.activation_limit);
         let after = match approvals.within {
             Millis::ZERO => String::new(),
@@ -50,7 +50,7 @@ pub(super) fn check_then(
             ),
         };
         let message = format!("expiry must be at least activation_limit ({limit}){after} and at most 24h");
-        return Err(source.error(index, message));
+        return Err(source.error(error_span, message));
     }
     let cooldown = check_cooldown(&then.cooldown, source)?;
     // By default, a plan has until the end of the cooldown to take effect. Without a cooldown, it has until
@@ -60,8 +60,8 @@ pub(super) fn check_then(
     let default_within = default_within.plus(policy.over.unwrap_or(Millis::ZERO));
     let verify_within = then.verify_within.as_ref().map_or(default_within, |within| within.get_ref().0);
     if verify_within == Millis::ZERO {
-        let index = then.verify_within.as_ref().map_or(index, Spanned::span);
-        return Err(source.error(index, "verify_within must be more than 0"));
+        let error_span = then.verify_within.as_ref().map_or(error_span, Spanned::span);
+        return Err(source.error(error_span, "verify_within must be more than 0"));
     }
     let controls = controls::check_controls(&then, change, &kind, source)?;
     let controls = PolicyControls { approvals, ..controls };
@@ -102,7 +102,7 @@ fn placeholder_target(change: ActionKind, then: &ThenText) -> (TargetId, TargetK
     let kind = if then.add.is_some() || then.set.is_some() {
         TargetKind::Number { unit: String::new(), initial: 0, min: 0, max: u32::MAX, max_step: u32::MAX }
     } else {
-        change.widest_target(
+        change.most_permissive_target_kind(
             then.fallback.as_ref().and_then(|text| text.get_ref().choose).map(ActionKind::Choose),
         )
     };

@@ -9,7 +9,7 @@ use quorate_documents::policy::{
 };
 
 /// Returns the most important note about a policy's action, if there is one.
-pub(super) fn note_for(policy: &Policy, action: &PolicyAction, all: &[Policy]) -> Option<String> {
+pub(super) fn policy_action_note(policy: &Policy, action: &PolicyAction, all: &[Policy]) -> Option<String> {
     controls_note(&policy.name, action)
         .or_else(|| rollback_note(policy, action))
         .or_else(|| oscillation_note(policy, action, all))
@@ -19,7 +19,7 @@ pub(super) fn note_for(policy: &Policy, action: &PolicyAction, all: &[Policy]) -
 /// Warns about a template that can change all its targets at once. A single cause, such as a database outage,
 /// triggers every instance in the same window.
 fn unbounded_change_note(policy: &Policy, action: &PolicyAction) -> Option<String> {
-    let changes_all = policy.acts_on_each()
+    let changes_all = policy.acts_on_each_target()
         && action.change != ActionKind::Notify
         && action.controls.changing_milli.is_none();
     changes_all.then(|| format!("policy {} does not limit how many of its targets change at once; set `changing_at_once = 0.1` to \
@@ -74,7 +74,7 @@ fn oscillation_note(policy: &Policy, action: &PolicyAction, all: &[Policy]) -> O
         return None;
     }
     let read = |policy: &Policy| -> Vec<Indicator> {
-        std::iter::once(&policy.indicator).chain(policy.condition.further_indicators()).cloned().collect()
+        std::iter::once(&policy.indicator).chain(policy.condition.additional_indicators()).cloned().collect()
     };
     let own = read(policy);
     let acts_elsewhere = |other: &&Policy| {

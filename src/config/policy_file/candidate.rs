@@ -12,12 +12,12 @@ use quorate_documents::{
 use quorate_runtime::config_file::ConfigText;
 use quorate_types::{Millis, PublicKey, SecretKey, TargetId};
 
-const BAD_NAME: &str =
+const INVALID_NAME_REASON: &str =
     "not added, because its name is empty, has control characters or is longer than 255 bytes";
-const TAKEN_NAME: &str = "not added, because another target already has this `id`";
-const BAD_SIZE: &str =
+const DUPLICATE_ID_REASON: &str = "not added, because another target already has this `id`";
+const INVALID_SIZE_REASON: &str =
     "not added, because its size conflicts with the `min`, `max` or `max_step` of its table";
-const BAD_TEMPLATE: &str = "not added, because a policy with `for_each` would be invalid with this target's name or limits; \
+const INCOMPATIBLE_TEMPLATE_REASON: &str = "not added, because a policy with `for_each` would be invalid with this target's name or limits; \
      change the policy, or list the target in the policy's `except`";
 
 /// A resource that was discovered in an engine and may become a target, with the values that its row in the
@@ -46,7 +46,7 @@ pub(super) struct CandidateValidator<'a> {
 
 impl<'a> CandidateValidator<'a> {
     pub(super) fn new(file: &'a PolicyFile, table: TargetTableText) -> Self {
-        let (outline, policies) = (&*file.outline, file.outline.declared());
+        let (outline, policies) = (&*file.outline, file.outline.declared_policies());
         let names = policies.iter().filter_map(|policy| Some(&policy.action.as_ref()?.target));
         let mut named: Vec<Target> = names.filter_map(|id| outline.target(id)).cloned().collect();
         named.sort_by(|one, other| one.id.cmp(&other.id));
@@ -59,16 +59,18 @@ impl<'a> CandidateValidator<'a> {
     pub(super) fn rejection_reason(&self, candidate: TargetCandidate) -> Option<&'static str> {
         let TargetCandidate { id, labels: mut own, slots, is_renamed } = candidate;
         if check_labels(&own).is_err() {
-            return Some(BAD_NAME);
+            return Some(INVALID_NAME_REASON);
         }
         if self.outline.target(&id).is_some() {
-            return Some(TAKEN_NAME);
+            return Some(DUPLICATE_ID_REASON);
         }
         let mut table = self.table.clone();
         if let Some(amount) = table.pool.as_mut().or(table.number.as_mut()) {
             amount.get_mut().initial = slots;
         }
-        let Ok(kind) = table.kind(ConfigText { file: "", text: "" }) else { return slots.map(|_| BAD_SIZE) };
+        let Ok(kind) = table.kind(ConfigText { file: "", text: "" }) else {
+            return slots.map(|_| INVALID_SIZE_REASON);
+        };
         if self.outline.templates().is_empty() {
             return None;
         }
@@ -92,6 +94,6 @@ impl<'a> CandidateValidator<'a> {
             // If a template fails for an ordinary name, it needs a label that the table lacks.
             Err(error) => is_renamed && matches!(error, GenesisError::Instances { .. }),
         };
-        misfits.then_some(BAD_TEMPLATE)
+        misfits.then_some(INCOMPATIBLE_TEMPLATE_REASON)
     }
 }

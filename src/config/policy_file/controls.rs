@@ -67,7 +67,7 @@ pub(super) fn check_controls(
 
 /// Returns an error if `then` sets a key that applies only to pool and number targets.
 fn reject_numeric_controls(then: &ThenText, source: ConfigText<'_>) -> Result<(), ConfigError> {
-    let indices = [
+    let spans = [
         ("max_step", then.max_step.as_ref().map(Spanned::span)),
         ("up", then.up.as_ref().map(Spanned::span)),
         ("down", then.down.as_ref().map(Spanned::span)),
@@ -79,11 +79,11 @@ fn reject_numeric_controls(then: &ThenText, source: ConfigText<'_>) -> Result<()
         ("up_after_down", then.up_after_down.as_ref().map(Spanned::span)),
         ("down_after_up", then.down_after_up.as_ref().map(Spanned::span)),
     ];
-    match indices.into_iter().find_map(|(key, index)| index.map(|index| (key, index))) {
-        Some((key, index)) => {
+    match spans.into_iter().find_map(|(key, span)| span.map(|span| (key, span))) {
+        Some((key, span)) => {
             let target = then.target.as_ref().map_or("such a target", |target| target.get_ref().as_str());
             let message = format!("`{key}` applies only to pools and numbers, and {target} is neither");
-            Err(source.error(index, message))
+            Err(source.error(span, message))
         }
         None => Ok(()),
     }

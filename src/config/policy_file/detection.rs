@@ -24,8 +24,9 @@ fn apply_sensitivity(
     let Some(sensitivity) = sensitivity else { return Ok(unusual) };
     let message =
         "`sensitivity` applies only to `novelty` and `outlier`; this detector has a fixed sensitivity";
-    let tuned =
-        unusual.tuned(*sensitivity.get_ref()).ok_or_else(|| source.error(sensitivity.span(), message))?;
+    let tuned = unusual
+        .with_sensitivity(*sensitivity.get_ref())
+        .ok_or_else(|| source.error(sensitivity.span(), message))?;
     Ok(if *sensitivity.get_ref() == Sensitivity::Normal { unusual } else { tuned })
 }
 

@@ -12,7 +12,7 @@ use super::{
     target::FileTarget,
     text::{RowText, TargetTableText},
 };
-use quorate_documents::genesis::some_names;
+use quorate_documents::genesis::format_truncated_names;
 use quorate_runtime::config_file::{ConfigError, ConfigText, did_you_mean};
 use quorate_types::TargetId;
 
@@ -69,7 +69,10 @@ fn check_rows(
         // an error.
         let checked = text.check(index, ConfigText { text: "", ..source });
         let filled = checked.map_err(|error| error.message().to_owned()).and_then(|mut target| {
-            target.seen.iter_mut().try_for_each(|series| series.fill(&target.id, &target.labels))?;
+            target
+                .seen
+                .iter_mut()
+                .try_for_each(|series| series.fill_placeholders(&target.id, &target.labels))?;
             Ok(target)
         });
         match filled {
@@ -79,7 +82,7 @@ fn check_rows(
     }
     let Some((why, _, span)) = faults.first() else { return Ok(targets) };
     let alike: Vec<&String> = faults.iter().filter(|(other, ..)| other == why).map(|(_, id, _)| id).collect();
-    let (count, all, names) = (alike.len(), rows.len(), some_names(&alike));
+    let (count, all, names) = (alike.len(), rows.len(), format_truncated_names(&alike));
     Err(source.error(span.clone(), format!("{count} of the table's {all} targets ({names}): {why}")))
 }
 
@@ -95,7 +98,7 @@ impl RowEntry<'_> {
         T::deserialize(self.value.clone()).map_err(|error| self.error(error.message()))
     }
 
-    fn spanned<T: DeserializeOwned>(&self) -> Result<Spanned<T>, ConfigError> {
+    fn parse_spanned<T: DeserializeOwned>(&self) -> Result<Spanned<T>, ConfigError> {
         Ok(Spanned::new(self.key.span(), self.read()?))
     }
 
@@ -119,13 +122,13 @@ impl TargetTableText {
                 label if self.placeholders().any(|known| known == label) => {
                     own.labels.insert(label.to_owned(), cell.read()?);
                 }
-                "id" => own.id = cell.spanned()?,
+                "id" => own.id = cell.parse_spanned()?,
                 "mode" => own.mode = Some(cell.read()?),
                 "labels" => own.labels.append(&mut cell.read()?),
-                "owner" => own.owner = Some(cell.spanned()?),
-                "agent" => own.agent = Some(cell.spanned()?),
-                "cooldown" => own.cooldown = cell.spanned()?,
-                "plans_per_hour" => own.plans_per_hour = cell.spanned()?,
+                "owner" => own.owner = Some(cell.parse_spanned()?),
+                "agent" => own.agent = Some(cell.parse_spanned()?),
+                "cooldown" => own.cooldown = cell.parse_spanned()?,
+                "plans_per_hour" => own.plans_per_hour = cell.parse_spanned()?,
                 known if ROW_KEYS.contains(&known) => own.set_state(&cell)?,
                 unknown => {
                     let near = did_you_mean(unknown, self.placeholders().chain(ROW_KEYS));

@@ -17,10 +17,10 @@ use quorate_documents::{
     genesis::referenced_policy,
     policy::{
         Condition, Indicator, Policy, Selector, SeriesAggregation, Statistic,
-        expression::{Comparison, Expression, ExpressionStep, MAX_TEXT_BYTES, is_name},
+        expression::{Comparison, Expression, ExpressionStep, MAX_TEXT_BYTES, is_valid_series_name},
     },
 };
-use quorate_runtime::config_file::{ConfigError, ConfigText, did_you_mean, nearest};
+use quorate_runtime::config_file::{ConfigError, ConfigText, closest_name, did_you_mean};
 use quorate_types::{Millis, Quantity};
 
 /// The maximum length of an expression's source text. It is twice the limit of the canonical text, to allow
@@ -69,7 +69,7 @@ pub(super) fn check_expression(
     let span = text.span();
     let in_file = |at: usize| span.start + offset_in_raw_string(&source.text[span.clone()], at);
     let refused = |fault: ExpressionParseError| source.error(in_file(fault.at)..span.end, fault.why);
-    if let Some(wrong) = inputs.keys().find(|name| !is_name(name.get_ref())) {
+    if let Some(wrong) = inputs.keys().find(|name| !is_valid_series_name(name.get_ref())) {
         let message =
             "an input name must consist of letters, digits and `_`, so that an expression can refer to it";
         return Err(source.error(wrong.span(), message));
@@ -243,12 +243,12 @@ impl ExpressionCompiler<'_> {
         let at = self.offset_of(expression);
         match &expression.expr {
             Expr::Literal(literal) => {
-                let number = self.number(literal, expression)?;
+                let number = self.parse_number(literal, expression)?;
                 self.push(ExpressionStep::Number(number), at);
                 Ok(())
             }
-            Expr::Ident(name) => self.input(name, at),
-            Expr::Call(CallExpr { func_name, target: None, args }) => self.call(func_name, args, at),
+            Expr::Ident(name) => self.lower_input(name, at),
+            Expr::Call(CallExpr { func_name, target: None, args }) => self.lower_call(func_name, args, at),
             Expr::Call(_)
             | Expr::Comprehension(_)
             | Expr::List(_)
@@ -260,7 +260,7 @@ impl ExpressionCompiler<'_> {
     }
 
     /// Parses a number from its source digits, which avoids floating-point rounding.
-    fn number(
+    fn parse_number(
         &self,
         literal: &LiteralValue,
         expression: &IdedExpr,
@@ -293,9 +293,9 @@ impl ExpressionCompiler<'_> {
         }
     }
 
-    fn input(&mut self, name: &str, at: usize) -> Result<(), ExpressionParseError> {
+    fn lower_input(&mut self, name: &str, at: usize) -> Result<(), ExpressionParseError> {
         if !self.known.contains(&name) {
-            let near = nearest(name, self.known.iter().copied());
+            let near = closest_name(name, self.known.iter().copied());
             let hint = near.map_or_else(
                 || "; declare each series of an expression under [policy.inputs]".to_owned(),
                 |near| format!("; did you mean {near}?"),
@@ -312,7 +312,12 @@ impl ExpressionCompiler<'_> {
         Ok(())
     }
 
-    fn call(&mut self, name: &str, operands: &[IdedExpr], at: usize) -> Result<(), ExpressionParseError> {
+    fn lower_call(
+        &mut self,
+        name: &str,
+        operands: &[IdedExpr],
+        at: usize,
+    ) -> Result<(), ExpressionParseError> {
         let compare = ExpressionStep::Compare;
         let step = match (name, operands) {
             (operators::LOGICAL_AND | operators::LOGICAL_OR, _) => {
@@ -333,37 +338,40 @@ impl ExpressionCompiler<'_> {
             (operators::EQUALS, [_, _]) => compare(Comparison::Equal),
             (operators::NOT_EQUALS, [_, _]) => compare(Comparison::Unequal),
             ("abs", [_]) => ExpressionStep::Absolute,
-            ("min", numbers) => ExpressionStep::Min(count(numbers.len(), at)?),
-            ("max", numbers) => ExpressionStep::Max(count(numbers.len(), at)?),
+            ("min", numbers) => ExpressionStep::Min(check_operand_count(numbers.len(), at)?),
+            ("max", numbers) => ExpressionStep::Max(check_operand_count(numbers.len(), at)?),
             ("abs", _) => {
-                return Err(ExpressionParseError::new(self.start_of(name, at), "abs takes one number"));
+                return Err(ExpressionParseError::new(
+                    self.function_name_offset(name, at),
+                    "abs takes one number",
+                ));
             }
-            (_, _) => return Err(self.unknown_call(name, at)),
+            (_, _) => return Err(self.unknown_function_error(name, at)),
         };
         for operand in operands {
             self.lower(operand)?;
         }
-        let at = self.start_of(name, at);
+        let at = self.function_name_offset(name, at);
         self.push(step, at);
         Ok(())
     }
 
     /// Returns the offset of a function's name. The parser reports the offset of the opening parenthesis that
     /// follows it.
-    fn start_of(&self, name: &str, at: usize) -> usize {
+    fn function_name_offset(&self, name: &str, at: usize) -> usize {
         self.text.get(..at).and_then(|before| before.rfind(name)).unwrap_or(at)
     }
 
-    fn unknown_call(&self, name: &str, at: usize) -> ExpressionParseError {
+    fn unknown_function_error(&self, name: &str, at: usize) -> ExpressionParseError {
         // Users never write the parser's internal names for operators, so suggest no alternative for those.
         let is_written = name.starts_with(|first: char| first.is_ascii_alphabetic());
         let known = ["min", "max", "abs", "found"].into_iter();
-        let near = nearest(name, known).filter(|_| is_written);
+        let near = closest_name(name, known).filter(|_| is_written);
         let why = near.map_or_else(
             || UNSUPPORTED_SYNTAX.to_owned(),
             |near| format!("there is no function {name}; did you mean {near}?"),
         );
-        ExpressionParseError::new(self.start_of(name, at), why)
+        ExpressionParseError::new(self.function_name_offset(name, at), why)
     }
 
     /// Lowers a chain of `&&` or of `||` to a single step, regardless of how the parser grouped the operands.
@@ -387,7 +395,7 @@ impl ExpressionCompiler<'_> {
         for operand in &joined {
             self.lower(operand)?;
         }
-        let count = count(joined.len(), at)?;
+        let count = check_operand_count(joined.len(), at)?;
         self.push(
             if name == operators::LOGICAL_AND {
                 ExpressionStep::All(count)
@@ -400,7 +408,7 @@ impl ExpressionCompiler<'_> {
     }
 
     fn lower_found_call(&mut self, operands: &[IdedExpr], at: usize) -> Result<(), ExpressionParseError> {
-        let at = self.start_of("found", at);
+        let at = self.function_name_offset("found", at);
         let [IdedExpr { expr: Expr::Literal(LiteralValue::String(policy)), .. }] = operands else {
             return Err(ExpressionParseError::new(
                 at,
@@ -422,7 +430,7 @@ impl ExpressionCompiler<'_> {
     }
 }
 
-fn count(operands: usize, at: usize) -> Result<u8, ExpressionParseError> {
+fn check_operand_count(operands: usize, at: usize) -> Result<u8, ExpressionParseError> {
     u8::try_from(operands)
         .map_err(|_| ExpressionParseError::new(at, "an operator or function can have at most 255 operands"))
 }

@@ -14,7 +14,7 @@ use super::{
     candidate::{CandidateValidator, TargetCandidate},
     text::{PolicyFileText, TargetTableText},
 };
-use crate::policy_text::text as quoted;
+use crate::policy_text::format_toml_value as quoted;
 use quorate_runtime::config_file::{ConfigError, ConfigText};
 use quorate_types::{Digest, TargetId};
 
@@ -80,7 +80,7 @@ pub struct DiscoveryProposal {
 }
 
 impl EngineListing {
-    fn pattern(&self) -> String {
+    fn id_pattern(&self) -> String {
         self.labels.iter().fold(self.prefix.clone(), |pattern, label| format!("{pattern}/{{{label}}}"))
     }
 
@@ -107,7 +107,7 @@ impl EngineListing {
         (id.as_str() != format!("{}/{value}", self.prefix)).then_some((label.key, value))
     }
 
-    fn row(&self, values: &[String], found: DiscoveredState) -> String {
+    fn format_row(&self, values: &[String], found: DiscoveredState) -> String {
         let labels = self.labels.iter().zip(values);
         let mut keys: Vec<String> =
             labels.map(|(label, value)| format!("{label} = {}", quoted(value))).collect();
@@ -126,14 +126,14 @@ impl EngineListing {
 
     /// Returns whether new rows can be added to this table. A table that sets `initial` is not used, because
     /// its limits suit only pools of that size.
-    fn fits(&self, table: &TargetTableText) -> bool {
+    fn can_add_rows_to(&self, table: &TargetTableText) -> bool {
         let amount = table.pool.as_ref().or(table.number.as_ref());
         let is_open = amount.is_some_and(|amount| amount.get_ref().initial.is_none());
         let runs = table
             .switch
             .as_ref()
             .is_some_and(|switch| matches!(switch.initially, super::text::SwitchState::Running));
-        *table.id.get_ref() == self.pattern() && (is_open || runs)
+        *table.id.get_ref() == self.id_pattern() && (is_open || runs)
     }
 
     /// Compares the listing with a policy file and proposes edits for the targets that are `in_scope`. If a
@@ -164,8 +164,10 @@ impl EngineListing {
                 _ if new.contains_key(&listed) => {
                     let needed = self.needed_label(&target.id, new[&listed].0);
                     if needed.is_some_and(|(key, _)| !target.labels.contains_key(key)) {
-                        keep("the engine's metrics use another name for this target; add that name to the \
-                             target's `labels` (docs/fleets.md)");
+                        keep(
+                            "the engine's metrics use another name for this target; add that name to the \
+                             target's `labels` (docs/fleets.md)",
+                        );
                     }
                     proposal.unchanged += 1;
                 }
@@ -185,22 +187,19 @@ impl EngineListing {
         }
         new.retain(|id, _| in_scope(id) && !known.contains(id));
         let has_pools = new.values().any(|(_, found)| matches!(found, DiscoveredState::Slots(_)));
-        let destination = self.destination(source, if has_pools { POOL } else { SWITCH })?;
+        let destination = self.find_destination_table(source, if has_pools { POOL } else { SWITCH })?;
         let (screen, mut rows) = (CandidateValidator::new(&file, destination.table), String::new());
         for (id, (values, found)) in new {
+            let check = |slots| screen.rejection_reason(self.build_candidate(&id, values, slots));
             let objection = match *found {
                 DiscoveredState::Unfit(why) => Some(why),
-                DiscoveredState::Slots(slots) => {
-                    screen.rejection_reason(self.candidate(&id, values, Some(slots)))
-                }
-                DiscoveredState::Running | DiscoveredState::Paused => {
-                    screen.rejection_reason(self.candidate(&id, values, None))
-                }
+                DiscoveredState::Slots(slots) => check(Some(slots)),
+                DiscoveredState::Running | DiscoveredState::Paused => check(None),
             };
             if let Some(why) = objection {
                 proposal.passed_over.entry(why).or_default().push(id);
             } else {
-                rows += &self.row(values, *found);
+                rows += &self.format_row(values, *found);
                 proposal.added.insert(id, *found);
             }
         }
@@ -216,7 +215,7 @@ impl EngineListing {
         Ok(DiscoveryProposal { text: apply_edits(source.text, edits), ..proposal })
     }
 
-    fn candidate(&self, id: &TargetId, values: &[String], slots: Option<u32>) -> TargetCandidate {
+    fn build_candidate(&self, id: &TargetId, values: &[String], slots: Option<u32>) -> TargetCandidate {
         let labels =
             self.labels.iter().copied().zip(values.iter().cloned()).chain(self.needed_label(id, values));
         let labels = labels.map(|(key, value)| (key.to_owned(), value)).collect::<BTreeMap<_, _>>().into();
@@ -224,18 +223,18 @@ impl EngineListing {
     }
 
     /// Returns the first table that can take the new rows, or else a new table of this kind.
-    fn destination(&self, source: ConfigText<'_>, kind: &str) -> Result<Destination, ConfigError> {
+    fn find_destination_table(&self, source: ConfigText<'_>, kind: &str) -> Result<Destination, ConfigError> {
         for table in source.parse::<PolicyFileText>()?.target {
             let table = table.into_inner();
             let open = table.each.as_ref().map(|list| list.span().start + 1);
             if let Some(open) =
-                open.filter(|open| self.fits(&table) && !source.text[*open..].starts_with('['))
+                open.filter(|open| self.can_add_rows_to(&table) && !source.text[*open..].starts_with('['))
             {
                 let position = InsertPosition::InTable(end_of_line(source.text, open).unwrap_or(open));
                 return Ok(Destination { table, position });
             }
         }
-        let keys = format!("id = \"{}\"\n{kind}\ncooldown = \"5m\"\nplans_per_hour = 4\n", self.pattern());
+        let keys = format!("id = \"{}\"\n{kind}\ncooldown = \"5m\"\nplans_per_hour = 4\n", self.id_pattern());
         Ok(Destination {
             table: ConfigText { text: &keys, ..source }.parse()?,
             position: InsertPosition::NewTable(keys),

@@ -126,7 +126,7 @@ impl TargetTableText {
             mode: self.mode.unwrap_or(PolicyMode::Act),
             table,
             row: None,
-            seen: check_seen(self.seen, &kind, source)?,
+            seen: check_seen_selectors(self.seen, &kind, source)?,
             kind,
             cooldown: check_cooldown(&self.cooldown, source)?,
             plans_per_hour: self.plans_per_hour.into_inner(),
@@ -148,7 +148,7 @@ pub(super) fn check_owner(
     Ok(Some(owner.into_inner()))
 }
 
-fn check_seen(
+fn check_seen_selectors(
     seen: Option<Spanned<Vec<SeriesText>>>,
     kind: &TargetKind,
     source: ConfigText<'_>,

@@ -31,7 +31,7 @@ fn key() -> PublicKey {
     SecretKey::from_seed(&[9; 32]).public()
 }
 
-fn completion_for(file: &PolicyFile) -> GenesisDefaults {
+fn genesis_defaults_for(file: &PolicyFile) -> GenesisDefaults {
     let agents = file.targets().map(|target| (target.clone(), key())).collect();
     GenesisDefaults { rules: Rules::NEWEST, agents, owner: Some("owner-0".to_owned()) }
 }
@@ -39,9 +39,9 @@ fn completion_for(file: &PolicyFile) -> GenesisDefaults {
 #[test]
 fn the_demo_policy_parses_to_the_expected_genesis() {
     let file = PolicyFile::parse("airflow.toml", AIRFLOW).expect("it is valid");
-    let genesis = file.genesis(&completion_for(&file)).expect("every target has an agent");
+    let genesis = file.genesis(&genesis_defaults_for(&file)).expect("every target has an agent");
     let window = Millis::from_secs(10);
-    assert_eq!(genesis.parameters, Parameters::default_times(Rules::NEWEST, window));
+    assert_eq!(genesis.parameters, Parameters::defaults_for_rules(Rules::NEWEST, window));
     let target = &genesis.targets[0];
     assert_eq!(target.id.as_str(), "airflow/extract_pool");
     assert_eq!(target.kind, TargetKind::Pool { initial: 3, min: 2, max: 12, max_step: 3 });
@@ -104,7 +104,7 @@ fn every_example_round_trips_through_its_text() {
     let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/policies");
     for example in std::fs::read_dir(directory).expect("the directory exists") {
         let file = PolicyFile::read(&example.expect("it can be listed").path()).expect("it is valid");
-        let genesis = file.genesis(&completion_for(&file)).expect("every target has an agent");
+        let genesis = file.genesis(&genesis_defaults_for(&file)).expect("every target has an agent");
         let written = PolicyFile::parse("written.toml", &policy_text(&genesis)).expect("it is valid");
         assert_eq!(written.genesis(&GenesisDefaults::default()), Ok(genesis));
     }
@@ -164,10 +164,10 @@ fn a_conservation_check_is_a_policy_without_an_action_over_one_source() {
         ("\"1m\"", "\"61m\"", (8, 8), "over must be 1 to 360 windows"),
         ("\"adds-up\"", "\"adds up\"", (2, 8), "a policy name must have 1 to 64 characters"),
     ];
-    for (part, instead, index, message) in rows {
+    for (part, instead, position, message) in rows {
         let error = PolicyFile::parse("check.toml", &CHECK.replacen(part, instead, 1)).expect_err(message);
         assert!(error.to_string().contains(message), "{message}: {error}");
-        let (line, column) = index;
+        let (line, column) = position;
         assert_eq!(error.position(), Some(FilePosition { line, column }), "{message}");
     }
     let error =
@@ -182,12 +182,12 @@ fn a_conservation_check_is_a_policy_without_an_action_over_one_source() {
 fn a_genesis_needs_an_owner_and_an_agent_for_every_target_and_never_replaces_one() {
     let file = PolicyFile::parse("airflow.toml", AIRFLOW).expect("it is valid");
     let target = TargetId::new("airflow/extract_pool").expect("a valid name");
-    let whole = completion_for(&file);
+    let whole = genesis_defaults_for(&file);
     let nobody = GenesisDefaults { rules: Rules::NEWEST, agents: BTreeMap::new(), ..whole.clone() };
     assert_eq!(file.genesis(&nobody), Err(IncompleteTarget::Agent(target.clone())));
     assert_eq!(file.genesis(&GenesisDefaults { owner: None, ..whole }), Err(IncompleteTarget::Owner(target)));
     assert_eq!(file.targets_without_agent().count(), 1);
-    let genesis = file.genesis(&completion_for(&file)).expect("every target has an agent");
+    let genesis = file.genesis(&genesis_defaults_for(&file)).expect("every target has an agent");
     let written = PolicyFile::parse("written", &policy_text(&genesis)).expect("it is valid");
     assert_eq!(written.targets_without_agent().count(), 0);
     let other = SecretKey::from_seed(&[1; 32]).public();
@@ -306,8 +306,8 @@ fn errors_are_reported_with_their_location() {
         assert!(VALID_FILE.contains(part), "{part:?} is not in the file");
         let text = VALID_FILE.replacen(part, instead, 1);
         let error = PolicyFile::parse("bad.toml", &text).expect_err(instead);
-        let index = Some(FilePosition { line: *line, column: *column });
-        if error.position() != index || !error.message().contains(words) {
+        let position = Some(FilePosition { line: *line, column: *column });
+        if error.position() != position || !error.message().contains(words) {
             wrong.push(format!("{instead:?}: {error}"));
         }
     }
@@ -407,7 +407,7 @@ fn detectors_are_parsed_and_incompatible_keys_are_rejected() {
 fn every_kind_of_action_round_trips_and_is_rejected_on_the_wrong_target() {
     const ACTIONS: &str = include_str!("../../../examples/policies/actions.toml");
     let file = PolicyFile::parse("actions.toml", ACTIONS).expect("the example is valid");
-    let genesis = file.genesis(&completion_for(&file)).expect("every target has an agent");
+    let genesis = file.genesis(&genesis_defaults_for(&file)).expect("every target has an agent");
     let written = PolicyFile::parse("written.toml", &policy_text(&genesis)).expect("it is valid");
     assert_eq!(written.genesis(&GenesisDefaults::default()), Ok(genesis));
     let rows: &[(&str, &str, &str)] = &[
@@ -503,7 +503,7 @@ const PAUSED: DirectionLimits = DirectionLimits { way: DirectionState::Paused, .
 
 /// Each row has additional keys for `then` and the expected controls.
 #[test]
-fn a_policy_is_in_shadow_unless_its_mode_is_act() {
+fn a_policy_is_in_shadow_mode_unless_the_file_sets_mode_to_act() {
     let acting = PolicyControls::ACTING;
     let band = |dead_band| DirectionLimits { dead_band, ..DirectionLimits::OPEN };
     let keeping = PolicyControls { up: band(2), down: band(2), if_worse: IfWorse::Keep, ..acting };

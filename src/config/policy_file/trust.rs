@@ -66,7 +66,7 @@ pub(super) fn check_witnesses(
 
 /// Validates the approvals that the policy's plans require.
 pub(super) fn check_approvals(then: &ThenText, source: ConfigText<'_>) -> Result<Approvals, ConfigError> {
-    let fewest = then.risk.fewest_approvals();
+    let fewest = then.risk.min_approvals();
     let Some(written) = &then.approvals else {
         return Ok(match fewest {
             0 => Approvals::NONE,
@@ -97,7 +97,7 @@ mod tests {
     use quorate_documents::policy::{Approvals, OwnersApproval};
     use quorate_types::Millis;
 
-    const GOOD: &str = r#"
+    const VALID_FILE: &str = r#"
 [[source]]
 name = "airflow"
 owner = "owner-0"
@@ -133,7 +133,7 @@ when = { above = 1, until = 0 }
 
     #[test]
     fn a_note_explains_why_a_policy_above_low_risk_stays_in_shadow() {
-        assert_eq!(notes_for_failing_policy(GOOD), [""; 0]);
+        assert_eq!(notes_for_failing_policy(VALID_FILE), [""; 0]);
         let rows = [
             (", witness = \"complaints\"", "", "it names no `witness`"),
             ("source = \"desk\", ", "", "a series of policy complaints names no `source`"),
@@ -142,7 +142,7 @@ when = { above = 1, until = 0 }
             ("\"owner-1\"", "\"owner-0\"", "sources owned by owner-0"),
         ];
         for (part, instead, words) in rows {
-            let notes = notes_for_failing_policy(&GOOD.replacen(part, instead, 1));
+            let notes = notes_for_failing_policy(&VALID_FILE.replacen(part, instead, 1));
             assert!(notes.len() == 1 && notes[0].contains("stays in shadow"), "{instead}: {notes:?}");
             assert!(notes[0].contains(words), "{instead}: {notes:?}");
         }
@@ -168,7 +168,8 @@ when = { above = 1, until = 0 }
             ),
         ];
         for (written, approvals, expiry) in rows {
-            let file = PolicyFile::parse("good.toml", &GOOD.replace("\"high\"", written)).expect(written);
+            let file =
+                PolicyFile::parse("good.toml", &VALID_FILE.replace("\"high\"", written)).expect(written);
             let action = file.policies()[0].action.as_ref().expect("the policy has an action");
             assert_eq!((action.controls.approvals, action.expiry), (approvals, expiry), "{written}");
         }
@@ -195,7 +196,8 @@ when = { above = 1, until = 0 }
             ("owner = \"owner-1\"", "owner = \"\"", 8, "one of the root's owners"),
         ];
         for (part, instead, line, words) in rows {
-            let error = PolicyFile::parse("bad.toml", &GOOD.replacen(part, instead, 1)).expect_err(instead);
+            let error =
+                PolicyFile::parse("bad.toml", &VALID_FILE.replacen(part, instead, 1)).expect_err(instead);
             let index = error.position().map(|index| index.line);
             assert!(index == Some(line) && error.message().contains(words), "{instead}: {error}");
         }

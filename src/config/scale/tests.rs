@@ -1,6 +1,6 @@
 //! Tests which durations a replay speed scales, and what it leaves unchanged.
 
-use super::{ReplaySpeed, scaled};
+use super::{ReplaySpeed, scale_genesis};
 use crate::{GenesisDefaults, POLICY_EXAMPLE, PolicyFile, policy_text};
 use quorate_documents::{genesis::Genesis, rules::Rules};
 use quorate_types::{Millis, SecretKey};
@@ -47,12 +47,12 @@ fn durations_are_divided_and_never_become_zero() {
 
 #[test]
 fn real_time_changes_nothing() {
-    assert_eq!(scaled(&genesis(), ReplaySpeed::REAL_TIME), genesis());
+    assert_eq!(scale_genesis(&genesis(), ReplaySpeed::REAL_TIME), genesis());
 }
 
 #[test]
 fn timeouts_for_machines_and_networks_keep_a_minimum() {
-    let genesis = scaled(&genesis(), speed("50"));
+    let genesis = scale_genesis(&genesis(), speed("50"));
     let parameters = genesis.parameters;
     assert_eq!(parameters.window, Millis::new(200));
     assert_eq!(parameters.grace, Millis::new(200));
@@ -70,7 +70,7 @@ fn timeouts_for_machines_and_networks_keep_a_minimum() {
 #[test]
 fn a_scaled_genesis_is_still_valid() {
     for at in ["1", "1.001", "3", "10", "30", "60", "100", "333.333", "1000"] {
-        let genesis = scaled(&genesis(), speed(at));
+        let genesis = scale_genesis(&genesis(), speed(at));
         let read = PolicyFile::parse("scaled", &policy_text(&genesis)).expect("it is valid");
         assert_eq!(read.genesis(&GenesisDefaults::default()), Ok(genesis), "at speed {at}");
     }

@@ -132,7 +132,7 @@ impl Batches {
     }
 
     /// Records a message that the core sends to one peer or to all.
-    pub fn sent(&mut self, now: Millis, message: &Message) {
+    pub fn record_sent(&mut self, now: Millis, message: &Message) {
         if let Message::Commands(commands) = message {
             self.store.insert(now, self.me, commands); // BATCH-1
         }
@@ -147,7 +147,7 @@ impl Batches {
             return None;
         }
         peer.newest = Some(slot);
-        let mut runs = self.store.runs(block.payload().commands());
+        let mut runs = self.store.find_runs(block.payload().commands());
         runs.retain(|(submitter, _)| {
             peer.penalties.get(submitter).is_none_or(|penalty| penalty.until <= now)
         });
@@ -160,7 +160,7 @@ impl Batches {
             peer.outlined.pop_first();
         }
         let runs = runs.into_iter().map(|(_, run)| run).collect();
-        Some(BatchMessage::Outline(Box::new(Outline::of(message, runs))))
+        Some(BatchMessage::Outline(Box::new(Outline::from_proposal(message, runs))))
     }
 
     /// Handles a peer's message that is addressed to the core.
@@ -206,7 +206,7 @@ impl Batches {
     }
 
     /// Drops the batches and proposals that are no longer needed now that the core has committed `block`.
-    pub fn committed(&mut self, now: Millis, block: &Block) {
+    pub fn record_commit(&mut self, now: Millis, block: &Block) {
         self.committed = block.height();
         self.store.remove_committed(now, block.payload().commands());
         // A peer that is further behind fetches committed blocks instead.
@@ -242,7 +242,7 @@ impl Batches {
     fn drain_queues(&mut self, timer: Option<Millis>) {
         for (from, PeerBatchState { held, .. }) in &mut self.peers {
             while let Some((deadline, outline)) = held.pop_front() {
-                if outline.missing(&self.store).next().is_none() {
+                if outline.missing_batches(&self.store).next().is_none() {
                     self.outputs.push_back(match outline.reassemble(&self.store) {
                         Some(message) => BatchOutput::Deliver(*from, message),
                         None => BatchOutput::Refuse(*from, InputRejection::BatchOutOfBounds),
@@ -260,7 +260,7 @@ impl Batches {
                     held.push_front((deadline, outline));
                     break;
                 }
-                let batches = outline.missing(&self.store).collect();
+                let batches = outline.missing_batches(&self.store).collect();
                 self.outputs.push_back(BatchOutput::Refuse(*from, InputRejection::BatchMissing));
                 self.outputs.push_back(BatchOutput::Ask(*from, BatchMessage::Missing { slot, batches }));
             }
@@ -270,4 +270,16 @@ impl Batches {
 
 const fn slot_of(block: &Block) -> Slot {
     Slot { view: block.view(), height: block.height() }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Batches {
+    pub fn sent(&mut self, now: Millis, message: &Message) {
+        self.record_sent(now, message);
+    }
+
+    pub fn committed(&mut self, now: Millis, block: &Block) {
+        self.record_commit(now, block);
+    }
 }

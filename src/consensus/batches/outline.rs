@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::store::{BatchStore, CommandRun};
 use crate::{
     chain::{
-        block::{Block, Payload, bounded_list},
+        block::{Block, Payload, read_bounded_list},
         command::Command,
     },
     limits::{MAX_BLOCK_BYTES, MAX_BLOCK_COMMANDS},
@@ -46,7 +46,7 @@ pub struct Outline {
 
 impl Outline {
     /// Builds an outline by removing the commands in `runs` from a full proposal.
-    pub(super) fn of(whole: &Message, runs: Vec<CommandRun>) -> Self {
+    pub(super) fn from_proposal(whole: &Message, runs: Vec<CommandRun>) -> Self {
         let (commands, mut carried, mut next) = (commands_of(whole), Vec::new(), 0);
         for run in &runs {
             carried.extend_from_slice(&commands[next..usize::from(run.at)]);
@@ -56,7 +56,7 @@ impl Outline {
         Self { message: with_payload(whole.clone(), Payload::new(carried)), runs }
     }
 
-    pub(super) fn missing(&self, store: &BatchStore) -> impl Iterator<Item = Digest> {
+    pub(super) fn missing_batches(&self, store: &BatchStore) -> impl Iterator<Item = Digest> {
         self.runs.iter().map(|run| run.batch).filter(|batch| store.get(batch).is_none())
     }
 
@@ -72,7 +72,7 @@ impl Outline {
         for run in &self.runs {
             let before = usize::from(run.at).checked_sub(commands.len())?;
             commands.extend_from_slice(carried.split_off(..before)?);
-            commands.extend_from_slice(store.get(&run.batch)?.get(run.in_batch())?);
+            commands.extend_from_slice(store.get(&run.batch)?.get(run.range_in_batch())?);
         }
         commands.extend_from_slice(carried);
         let payload = Payload::new(commands);
@@ -104,5 +104,5 @@ fn with_payload(mut message: Message, payload: Payload) -> Message {
 }
 
 fn read_command_bounded_list<T: BorshDeserialize, R: io::Read>(reader: &mut R) -> io::Result<Vec<T>> {
-    bounded_list(reader, MAX_BLOCK_COMMANDS)
+    read_bounded_list(reader, MAX_BLOCK_COMMANDS)
 }

@@ -38,7 +38,7 @@ pub struct CommandRun {
 }
 
 impl CommandRun {
-    pub(super) fn in_batch(&self) -> Range<usize> {
+    pub(super) fn range_in_batch(&self) -> Range<usize> {
         usize::from(self.first)..usize::from(self.first) + usize::from(self.count)
     }
 }
@@ -104,12 +104,12 @@ impl BatchStore {
         account.batches.push_back((now.plus(LIFETIME), digest));
         account.commands += commands.len();
         account.bytes += bytes;
-        self.trim(now);
+        self.evict_expired_and_excess(now);
     }
 
     /// Finds the runs of a block's commands that match stored batches. Returns them in block order, each with
     /// the batch's submitter.
-    pub(super) fn runs(&self, commands: &[Command]) -> Vec<(ReplicaIndex, CommandRun)> {
+    pub(super) fn find_runs(&self, commands: &[Command]) -> Vec<(ReplicaIndex, CommandRun)> {
         let commands = &commands[..commands.len().min(u16::MAX.into())];
         let short = |number| u16::try_from(number).expect("block and batch lengths fit in a u16");
         let is_same = |(one, other): &(&Command, &Command)| one == other;
@@ -134,15 +134,15 @@ impl BatchStore {
 
     /// Drops the batches whose last command is among these committed commands.
     pub(super) fn remove_committed(&mut self, now: Millis, committed: &[Command]) {
-        for (_, run) in self.runs(committed) {
-            if self.get(&run.batch).is_some_and(|batch| batch.len() == run.in_batch().end) {
+        for (_, run) in self.find_runs(committed) {
+            if self.get(&run.batch).is_some_and(|batch| batch.len() == run.range_in_batch().end) {
                 self.remove(&run.batch);
             }
         }
-        self.trim(now);
+        self.evict_expired_and_excess(now);
     }
 
-    fn trim(&mut self, now: Millis) {
+    fn evict_expired_and_excess(&mut self, now: Millis) {
         let surplus = |account: &SubmitterUsage| {
             let is_full = account.commands > MAX_PENDING_COMMANDS || account.bytes > MAX_PENDING_BYTES;
             account.batches.front().filter(|(ends, _)| is_full || *ends <= now).map(|(_, oldest)| *oldest)

@@ -38,11 +38,11 @@ fn proposal(view: u64, commands: Vec<Command>) -> Message {
 fn replica_with_batches(me: ReplicaIndex, batches: &[Vec<Command>]) -> Batches {
     let mut replica = Batches::new(me, MIN_REFERENCED_BATCH_BYTES);
     batches.iter().for_each(|batch| replica.receive(START, SUBMITTER, Message::Commands(batch.clone())));
-    outputs(&mut replica);
+    drain_outputs(&mut replica);
     replica
 }
 
-fn outputs(replica: &mut Batches) -> Vec<BatchOutput> {
+fn drain_outputs(replica: &mut Batches) -> Vec<BatchOutput> {
     std::iter::from_fn(|| replica.poll_output()).collect()
 }
 
@@ -55,7 +55,7 @@ proptest! {
         if let Some(outline) = replica_with_batches(LEADER, &batches).outline(START, PEER, &whole) {
             let mut peer = replica_with_batches(PEER, &batches);
             peer.handle(START, LEADER, borsh::from_slice(&borsh::to_vec(&outline).unwrap()).unwrap());
-            prop_assert_eq!(outputs(&mut peer), [Deliver(LEADER, whole)]);
+            prop_assert_eq!(drain_outputs(&mut peer), [Deliver(LEADER, whole)]);
         }
     }
 }
@@ -80,9 +80,9 @@ fn an_outline_waits_for_its_batch_and_message_order_is_preserved() {
         replica_with_batches(LEADER, &[commands(0..9)]).outline(START, PEER, &first).unwrap(),
     );
     peer.receive(START, LEADER, second.clone());
-    assert_eq!((outputs(&mut peer), peer.next_timeout()), (Vec::new(), Some(BATCH_TIMEOUT)));
+    assert_eq!((drain_outputs(&mut peer), peer.next_timeout()), (Vec::new(), Some(BATCH_TIMEOUT)));
     peer.receive(BATCH_TIMEOUT, SUBMITTER, Message::Commands(commands(0..9)));
-    assert_eq!(outputs(&mut peer)[1..], [Deliver(LEADER, first), Deliver(LEADER, second)]);
+    assert_eq!(drain_outputs(&mut peer)[1..], [Deliver(LEADER, first), Deliver(LEADER, second)]);
 }
 
 #[test]
@@ -100,12 +100,13 @@ fn the_penalty_doubles_for_a_submitter_that_sends_conflicting_batches() {
         named_at.push(view);
         peer.handle(now, LEADER, outline);
         peer.handle_timer(now.plus(BATCH_TIMEOUT));
-        let [Refuse(LEADER, InputRejection::BatchMissing), Ask(LEADER, missing)] = &outputs(&mut peer)[..]
+        let [Refuse(LEADER, InputRejection::BatchMissing), Ask(LEADER, missing)] =
+            &drain_outputs(&mut peer)[..]
         else {
             panic!("the peer should request the missing batch")
         };
         (0..3).for_each(|_| leader.handle(now, PEER, missing.clone()));
-        assert_eq!(outputs(&mut leader), [Answer(PEER, whole)]);
+        assert_eq!(drain_outputs(&mut leader), [Answer(PEER, whole)]);
     }
     assert_eq!(named_at, [0, 1, 3, 7, 15]);
 }
@@ -133,24 +134,24 @@ fn out_of_bounds_outlines_and_batches_are_rejected() {
             LEADER,
             BatchMessage::Outline(Box::new(Outline { message: proposal(1, Vec::new()), runs })),
         );
-        assert_eq!(outputs(&mut peer), [Refuse(LEADER, InputRejection::BatchOutOfBounds)], "{what}");
+        assert_eq!(drain_outputs(&mut peer), [Refuse(LEADER, InputRejection::BatchOutOfBounds)], "{what}");
     }
     peer.receive(START, SUBMITTER, Message::Commands(batches.concat()));
-    assert_eq!(outputs(&mut peer), [Refuse(SUBMITTER, InputRejection::BatchOutOfBounds)]);
+    assert_eq!(drain_outputs(&mut peer), [Refuse(SUBMITTER, InputRejection::BatchOutOfBounds)]);
 }
 
 #[test]
 fn committed_expired_and_excess_batches_are_evicted_and_the_outline_queue_is_bounded() {
     let flood: Vec<_> = commands(0..MAX_PENDING_COMMANDS + 512).chunks(512).map(Vec::from).collect();
     let mut leader = replica_with_batches(LEADER, &flood);
-    let kept = |leader: &Batches| [0, 1, 2].map(|batch: usize| leader.store.runs(&flood[batch]).len());
+    let kept = |leader: &Batches| [0, 1, 2].map(|batch: usize| leader.store.find_runs(&flood[batch]).len());
     assert_eq!(kept(&leader), [0, 1, 1]);
     let whole = proposal(1, commands(512..1100));
     let (outline, mut peer) = (leader.outline(START, PEER, &whole).unwrap(), replica_with_batches(PEER, &[]));
     (0..100).for_each(|_| peer.handle(START, LEADER, outline.clone()));
     assert_eq!(peer.peers[&LEADER].held.len(), MAX_QUEUED_MESSAGES);
-    leader.committed(START, proposed_block(&whole).unwrap());
+    leader.record_commit(START, proposed_block(&whole).unwrap());
     assert_eq!(kept(&leader), [0, 0, 1]);
-    leader.committed(Millis::from_secs(60), proposed_block(&whole).unwrap());
+    leader.record_commit(Millis::from_secs(60), proposed_block(&whole).unwrap());
     assert_eq!(kept(&leader), [0, 0, 0]);
 }

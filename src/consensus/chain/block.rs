@@ -3,7 +3,7 @@
 use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::command::{Command, CommandError, compact, digest_of_all, invalid};
+use super::command::{Command, CommandError, compact, digest_of_all, invalid_data_error};
 use crate::{
     limits::{MAX_BLOCK_BYTES, MAX_BLOCK_COMMANDS, MAX_COMMAND_BYTES},
     voting::certificate::{BlockId, QuorumCertificate},
@@ -77,7 +77,7 @@ impl BorshSerialize for Payload {
             if let Some(first) = self.repeats.get(&index) {
                 rows.push((command.head(), rows[*first].1));
             } else {
-                rows.push((command.head(), u32::try_from(bodies.len()).map_err(invalid)?));
+                rows.push((command.head(), u32::try_from(bodies.len()).map_err(invalid_data_error)?));
                 bodies.push(command.body());
             }
         }
@@ -88,11 +88,11 @@ impl BorshSerialize for Payload {
 
 impl BorshDeserialize for Payload {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
-        let bodies: Vec<Vec<u8>> = bounded_list(reader, MAX_BLOCK_COMMANDS)?;
-        let rows: Vec<(Vec<u8>, u32)> = bounded_list(reader, MAX_BLOCK_COMMANDS)?;
+        let bodies: Vec<Vec<u8>> = read_bounded_list(reader, MAX_BLOCK_COMMANDS)?;
+        let rows: Vec<(Vec<u8>, u32)> = read_bounded_list(reader, MAX_BLOCK_COMMANDS)?;
         let size: usize = bodies.iter().chain(rows.iter().map(|(head, _)| head)).map(Vec::len).sum();
         if size > MAX_BLOCK_BYTES {
-            return Err(invalid("the block exceeds the maximum block size"));
+            return Err(invalid_data_error("the block exceeds the maximum block size"));
         }
         let bodies: Vec<(Digest, Arc<[u8]>)> =
             bodies.into_iter().map(|body| (Digest::of(&body), Arc::from(body))).collect();
@@ -103,19 +103,19 @@ impl BorshDeserialize for Payload {
             let index = index as usize;
             let (digest, body) = bodies
                 .get(index)
-                .ok_or_else(|| invalid("a command refers to a body that is not in the block"))?;
+                .ok_or_else(|| invalid_data_error("a command refers to a body that is not in the block"))?;
             if index > used {
-                return Err(invalid("command bodies are not in order of first use"));
+                return Err(invalid_data_error("command bodies are not in order of first use"));
             }
             used += usize::from(index == used);
             if head.len() + body.len() > MAX_COMMAND_BYTES {
-                return Err(invalid(CommandError::TooLarge { got: head.len() + body.len() }));
+                return Err(invalid_data_error(CommandError::TooLarge { got: head.len() + body.len() }));
             }
             commands.push(Command::with_body_digest(head.into(), Arc::clone(body), *digest));
         }
         let payload = Self::new(commands);
         if used != bodies.len() || used + payload.repeats.len() != payload.commands.len() {
-            return Err(invalid("a command body is duplicated or unused"));
+            return Err(invalid_data_error("a command body is duplicated or unused"));
         }
         Ok(payload)
     }
@@ -123,13 +123,15 @@ impl BorshDeserialize for Payload {
 
 /// Reads a borsh-encoded list, and rejects it up front if its length prefix exceeds `most`. A small item uses
 /// far more memory than its encoded size.
-pub(crate) fn bounded_list<T: BorshDeserialize, R: io::Read>(
+pub(crate) fn read_bounded_list<T: BorshDeserialize, R: io::Read>(
     reader: &mut R,
     most: usize,
 ) -> io::Result<Vec<T>> {
     let claimed = u32::deserialize_reader(reader)? as usize;
     if claimed > most {
-        return Err(invalid(format!("a list has {claimed} items, but at most {most} are allowed")));
+        return Err(invalid_data_error(format!(
+            "a list has {claimed} items, but at most {most} are allowed"
+        )));
     }
     (0..claimed).map(|_| T::deserialize_reader(reader)).collect()
 }

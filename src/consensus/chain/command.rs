@@ -51,11 +51,11 @@ impl CommandPage {
     /// Creates commands whose heads and bodies are the given ranges of `bytes`.
     fn commands(
         bytes: Bytes,
-        indices: Vec<(Range<usize>, Range<usize>)>,
+        ranges: Vec<(Range<usize>, Range<usize>)>,
     ) -> Result<Vec<Command>, CommandError> {
-        indices.iter().try_for_each(|(head, body)| check_size(head.len() + body.len()))?;
-        let rows = indices.into_iter().map(|(head, body)| CommandPageEntry {
-            digests: CommandDigests::of(&bytes[head.clone()], Digest::of(&bytes[body.clone()])),
+        ranges.iter().try_for_each(|(head, body)| check_size(head.len() + body.len()))?;
+        let rows = ranges.into_iter().map(|(head, body)| CommandPageEntry {
+            digests: CommandDigests::new(&bytes[head.clone()], Digest::of(&bytes[body.clone()])),
             head,
             body,
         });
@@ -65,7 +65,7 @@ impl CommandPage {
 }
 
 impl CommandDigests {
-    fn of(head: &[u8], body: Digest) -> Self {
+    fn new(head: &[u8], body: Digest) -> Self {
         let mut hasher = Hasher::default();
         hasher.update(body.as_bytes());
         hasher.update(head);
@@ -101,7 +101,7 @@ impl Command {
     ///
     /// # Errors
     /// Returns [`CommandError::TooLarge`] if a command exceeds the size limit.
-    pub fn many(parts: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]) -> Result<Vec<Self>, CommandError> {
+    pub fn new_batch(parts: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]) -> Result<Vec<Self>, CommandError> {
         let parts = || parts.iter().map(|(head, body)| (head.as_ref(), body.as_ref()));
         let mut bytes = Vec::with_capacity(parts().map(|(head, body)| head.len() + body.len()).sum());
         let mut append = |part: &[u8]| {
@@ -114,7 +114,7 @@ impl Command {
 
     pub(crate) fn with_body_digest(head: Arc<[u8]>, body: Arc<[u8]>, body_digest: Digest) -> Self {
         Self(CommandStorage::Alone(Arc::new(StandaloneCommand {
-            digests: CommandDigests::of(&head, body_digest),
+            digests: CommandDigests::new(&head, body_digest),
             head,
             body,
         })))
@@ -190,7 +190,7 @@ impl BorshSerialize for Command {
 impl BorshDeserialize for Command {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let (head, body): (Vec<u8>, Vec<u8>) = BorshDeserialize::deserialize_reader(reader)?;
-        Self::new(head, body).map_err(invalid)
+        Self::new(head, body).map_err(invalid_data_error)
     }
 }
 
@@ -206,14 +206,14 @@ pub fn read_batch(bytes: Bytes) -> Option<Vec<Command>> {
     let number_at = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize);
     let part_at = |at: usize| Some(at + LENGTH_BYTES..(at + LENGTH_BYTES).checked_add(number_at(at)?)?);
     let count = number_at(0).filter(|count| *count <= MAX_GOSSIP_COMMANDS)?;
-    let (mut indices, mut end) = (Vec::with_capacity(count), LENGTH_BYTES);
+    let (mut ranges, mut end) = (Vec::with_capacity(count), LENGTH_BYTES);
     for _ in 0..count {
         let head = part_at(end)?;
         let body = part_at(head.end)?;
         end = body.end;
-        indices.push((head, body));
+        ranges.push((head, body));
     }
-    (end == bytes.len()).then(|| CommandPage::commands(bytes, indices))?.ok()
+    (end == bytes.len()).then(|| CommandPage::commands(bytes, ranges))?.ok()
 }
 
 /// Copies commands out of any shared buffer (page) of which they use less than half. Otherwise a peer could
@@ -227,8 +227,8 @@ pub(crate) fn compact(commands: &mut [Command]) {
     };
     for neighbours in commands.chunk_by_mut(follows) {
         let CommandStorage::InPage(page, _) = &neighbours[0].0 else { continue };
-        let used = weight(neighbours.iter().map(Command::size_bytes).sum(), neighbours.len());
-        if 2 * used < weight(page.bytes.len(), page.rows.len()) {
+        let used = page_memory_bytes(neighbours.iter().map(Command::size_bytes).sum(), neighbours.len());
+        if 2 * used < page_memory_bytes(page.bytes.len(), page.rows.len()) {
             for command in neighbours {
                 *command = Command::with_body_digest(
                     command.head().into(),
@@ -252,7 +252,7 @@ pub(crate) fn held_bytes<'a>(commands: impl Iterator<Item = &'a Command>) -> usi
 }
 
 /// Returns the memory used by a shared buffer that holds `commands` commands in `bytes` bytes of data.
-pub const fn weight(bytes: usize, commands: usize) -> usize {
+pub const fn page_memory_bytes(bytes: usize, commands: usize) -> usize {
     bytes + commands * size_of::<CommandPageEntry>()
 }
 
@@ -260,8 +260,16 @@ const fn check_size(got: usize) -> Result<(), CommandError> {
     if got > MAX_COMMAND_BYTES { Err(CommandError::TooLarge { got }) } else { Ok(()) }
 }
 
-pub(crate) fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
+pub(crate) fn invalid_data_error(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Command {
+    pub fn many(parts: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]) -> Result<Vec<Self>, CommandError> {
+        Self::new_batch(parts)
+    }
 }
 
 #[cfg(test)]
@@ -299,7 +307,7 @@ mod tests {
         for count in 0..=parts.len() {
             let expected: Result<Vec<_>, _> = each[..count].iter().cloned().collect();
             let bytes = |commands: Vec<Command>| (borsh::to_vec(&commands).unwrap(), commands);
-            assert!(Command::many(&parts[..count]).map(bytes) == expected.map(bytes), "{count}");
+            assert!(Command::new_batch(&parts[..count]).map(bytes) == expected.map(bytes), "{count}");
         }
     }
 

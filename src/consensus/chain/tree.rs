@@ -54,7 +54,7 @@ impl BlockTree {
         self.committed_height
     }
 
-    pub(crate) fn uncommitted_blocks(&self) -> usize {
+    pub(crate) fn uncommitted_block_count(&self) -> usize {
         self.uncommitted.len()
     }
 
@@ -101,7 +101,7 @@ impl BlockTree {
 
     /// Returns the blocks after the committed tip up to and including `id`, lowest first. Returns `None` if
     /// an ancestor is missing or the block does not descend from the tip.
-    pub(crate) fn path(&self, id: BlockId) -> Option<Vec<Arc<Block>>> {
+    pub(crate) fn path_from_tip(&self, id: BlockId) -> Option<Vec<Arc<Block>>> {
         let mut path = Vec::new();
         let mut at = id;
         while at != self.committed_id {
@@ -149,7 +149,7 @@ impl BlockTree {
     }
 
     /// Returns the uncommitted blocks, lowest first.
-    pub(crate) fn uncommitted(&self) -> Vec<Arc<Block>> {
+    pub(crate) fn uncommitted_by_height(&self) -> Vec<Arc<Block>> {
         let above = |block: &&Arc<Block>| block.height() > self.committed_height;
         let mut blocks: Vec<_> = self.uncommitted.values().filter(above).cloned().collect();
         blocks.sort_by_key(|block| block.height());
@@ -204,7 +204,7 @@ impl BlockTree {
         let height = self.committed_height;
         self.uncommitted.retain(|_, block| block.height() > height);
         if self.uncommitted.len() > MAX_TREE_BLOCKS
-            && let Some(kept) = self.path(keep)
+            && let Some(kept) = self.path_from_tip(keep)
         {
             self.uncommitted = kept.into_iter().map(|block| (block.id(), block)).collect();
         }

@@ -111,7 +111,7 @@ impl StableCheckpoint {
     /// first epoch.
     #[must_use]
     pub fn genesis(committee: &Committee) -> Option<Verified<Self>> {
-        let state = SnapshotId::of_origin(committee.origin()?);
+        let state = SnapshotId::from_origin(committee.origin()?);
         let qc = QuorumCertificate::genesis(committee);
         let checkpoint = Checkpoint { height: qc.height, view: qc.view, block: qc.block, state };
         let certificate = CheckpointCertificate { checkpoint, signatures: Vec::new() };
@@ -147,7 +147,11 @@ impl StableCheckpoint {
 #[cfg(any(test, feature = "testing"))]
 impl StableCheckpoint {
     /// Signs a checkpoint and its block with `keys`, which must belong to the first members of the committee.
-    pub fn signed(committee: &Committee, checkpoint: Checkpoint, keys: &[quorate_types::SecretKey]) -> Self {
+    pub fn sign_with_keys(
+        committee: &Committee,
+        checkpoint: Checkpoint,
+        keys: &[quorate_types::SecretKey],
+    ) -> Self {
         let Checkpoint { height, view, block, .. } = checkpoint;
         let sign = |statement: Vec<u8>| {
             (0..).map(ReplicaIndex::new).zip(keys.iter().map(|key| key.sign(&statement))).collect()
@@ -183,7 +187,7 @@ mod tests {
             height: Height::new(256),
             view: View::new(300),
             block: Digest::of(b"block"),
-            state: StateSnapshot::of(b"state").expect("small").id(),
+            state: StateSnapshot::from_bytes(b"state").expect("small").id(),
         }
     }
 
@@ -209,8 +213,8 @@ mod tests {
             Checkpoint { height: honest.height.next(), ..honest },
             Checkpoint { view: honest.view.next(), ..honest },
             Checkpoint { block: Digest::ZERO, ..honest },
-            Checkpoint { state: StateSnapshot::of(b"other").expect("small").id(), ..honest },
-            Checkpoint { state: StateSnapshot::cut(b"state", 1).expect("small").id(), ..honest },
+            Checkpoint { state: StateSnapshot::from_bytes(b"other").expect("small").id(), ..honest },
+            Checkpoint { state: StateSnapshot::with_chunk_size(b"state", 1).expect("small").id(), ..honest },
         ] {
             assert!(CheckpointVote { checkpoint: changed, ..vote.clone() }.verify(&committee).is_err());
         }

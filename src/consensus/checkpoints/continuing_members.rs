@@ -29,7 +29,7 @@ pub struct ContinuingMembers {
 impl ContinuingMembers {
     /// Returns the members of `committee` that are also in `next`.
     #[must_use]
-    pub fn of(committee: &Committee, next: &Committee) -> Self {
+    pub fn from_committees(committee: &Committee, next: &Committee) -> Self {
         let stays = committee.iter().filter(|(_, key)| next.index_of(key).is_some());
         Self { members: stays.map(|(index, _)| index).collect(), needed: next.size().one_honest() }
     }
@@ -39,5 +39,14 @@ impl ContinuingMembers {
     pub fn have_signed(&self, certificate: &CheckpointCertificate) -> bool {
         let signers = certificate.signatures.iter().filter(|(signer, _)| self.members.contains(signer));
         signers.count() >= self.needed
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ContinuingMembers {
+    #[must_use]
+    pub fn of(committee: &Committee, next: &Committee) -> Self {
+        Self::from_committees(committee, next)
     }
 }

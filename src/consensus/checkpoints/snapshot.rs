@@ -39,14 +39,14 @@ impl SnapshotId {
 
     /// Returns the ID of an epoch's initial state.
     #[must_use]
-    pub const fn of_origin(origin: &EpochOrigin) -> Self {
+    pub const fn from_origin(origin: &EpochOrigin) -> Self {
         Self { root: origin.root, chunks: origin.chunks, bytes: origin.bytes }
     }
 
     /// Returns the starting point of the next epoch. `self` must identify the state at `height`, the last
     /// height of the current epoch.
     #[must_use]
-    pub const fn ends_at(self, height: Height) -> EpochOrigin {
+    pub const fn to_epoch_origin(self, height: Height) -> EpochOrigin {
         EpochOrigin { height, leap: 0, root: self.root, chunks: self.chunks, bytes: self.bytes }
     }
 }
@@ -87,8 +87,8 @@ impl StateSnapshot {
     ///
     /// # Errors
     /// Returns [`SnapshotTooLarge`] if the state exceeds the snapshot limits.
-    pub fn of(bytes: &[u8]) -> Result<Self, SnapshotTooLarge> {
-        Self::cut(bytes, SNAPSHOT_CHUNK_BYTES)
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, SnapshotTooLarge> {
+        Self::with_chunk_size(bytes, SNAPSHOT_CHUNK_BYTES)
     }
 
     /// Creates a snapshot like [`Self::of`], but with a custom chunk size. All replicas must use the same
@@ -96,15 +96,15 @@ impl StateSnapshot {
     ///
     /// # Errors
     /// Returns [`SnapshotTooLarge`] if the state exceeds the snapshot limits.
-    pub fn cut(bytes: &[u8], chunk_bytes: usize) -> Result<Self, SnapshotTooLarge> {
-        Self::of_chunks(bytes.chunks(chunk_bytes.clamp(1, SNAPSHOT_CHUNK_BYTES)).map(Arc::from).collect())
+    pub fn with_chunk_size(bytes: &[u8], chunk_bytes: usize) -> Result<Self, SnapshotTooLarge> {
+        Self::from_chunks(bytes.chunks(chunk_bytes.clamp(1, SNAPSHOT_CHUNK_BYTES)).map(Arc::from).collect())
     }
 
     /// Creates a snapshot from existing chunks.
     ///
     /// # Errors
     /// Returns [`SnapshotTooLarge`] if the chunks exceed the snapshot limits.
-    pub fn of_chunks(chunks: Vec<Arc<[u8]>>) -> Result<Self, SnapshotTooLarge> {
+    pub fn from_chunks(chunks: Vec<Arc<[u8]>>) -> Result<Self, SnapshotTooLarge> {
         let bytes = chunks.iter().map(|chunk| chunk.len() as u64).sum();
         let too_large = SnapshotTooLarge { chunks: chunks.len(), bytes };
         let count = u32::try_from(chunks.len()).map_err(|_| too_large)?;
@@ -172,6 +172,36 @@ impl BorshDeserialize for ProvenChunk {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl SnapshotId {
+    #[must_use]
+    pub const fn of_origin(origin: &EpochOrigin) -> Self {
+        Self::from_origin(origin)
+    }
+
+    #[must_use]
+    pub const fn ends_at(self, height: Height) -> EpochOrigin {
+        self.to_epoch_origin(height)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl StateSnapshot {
+    pub fn of(bytes: &[u8]) -> Result<Self, SnapshotTooLarge> {
+        Self::from_bytes(bytes)
+    }
+
+    pub fn cut(bytes: &[u8], chunk_bytes: usize) -> Result<Self, SnapshotTooLarge> {
+        Self::with_chunk_size(bytes, chunk_bytes)
+    }
+
+    pub fn of_chunks(chunks: Vec<Arc<[u8]>>) -> Result<Self, SnapshotTooLarge> {
+        Self::from_chunks(chunks)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{Arc, ProvenChunk, SnapshotId, StateSnapshot};
@@ -183,22 +213,22 @@ mod tests {
         for bytes in [0, 1, 99, 100, 101, 1_000] {
             let state: Vec<u8> =
                 (0..bytes).map(|number| u8::try_from(number % 251).expect("small")).collect();
-            let snapshot = StateSnapshot::cut(&state, 100).expect("small");
+            let snapshot = StateSnapshot::with_chunk_size(&state, 100).expect("small");
             assert_eq!(snapshot.to_bytes(), state);
             assert_eq!(snapshot.id().chunks() as usize, state.len().div_ceil(100));
             assert_eq!(snapshot.id().bytes(), state.len() as u64);
-            let again = StateSnapshot::of_chunks(snapshot.chunks().to_vec()).expect("small");
+            let again = StateSnapshot::from_chunks(snapshot.chunks().to_vec()).expect("small");
             assert_eq!(again.id(), snapshot.id());
         }
-        let whole = StateSnapshot::of(&vec![7; SNAPSHOT_CHUNK_BYTES + 1]).expect("small");
+        let whole = StateSnapshot::from_bytes(&vec![7; SNAPSHOT_CHUNK_BYTES + 1]).expect("small");
         assert_eq!(whole.id().chunks(), 2);
     }
 
     #[test]
     fn a_chunk_verifies_only_at_its_own_index() {
-        let snapshot = StateSnapshot::cut(&[3; 450], 100).expect("small");
+        let snapshot = StateSnapshot::with_chunk_size(&[3; 450], 100).expect("small");
         let leaves: Vec<Digest> = snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect();
-        let proof = InclusionProof::of(&leaves, 4).expect("the index is in range");
+        let proof = InclusionProof::for_leaf(&leaves, 4).expect("the index is in range");
         let chunk = ProvenChunk { bytes: Arc::clone(&snapshot.chunks()[4]), proof };
         assert!(chunk.is_chunk_of(&snapshot.id(), 4));
         assert!(!chunk.is_chunk_of(&snapshot.id(), 3));
@@ -216,7 +246,7 @@ mod tests {
         assert!(read(MAX_SNAPSHOT_CHUNKS, MAX_SNAPSHOT_BYTES).is_ok());
         assert!(read(MAX_SNAPSHOT_CHUNKS + 1, 1).is_err());
         assert!(read(1, MAX_SNAPSHOT_BYTES + 1).is_err());
-        let proof = InclusionProof::of(&[Digest::ZERO], 0).expect("one leaf");
+        let proof = InclusionProof::for_leaf(&[Digest::ZERO], 0).expect("one leaf");
         for (bytes, is_read) in [(SNAPSHOT_CHUNK_BYTES, true), (SNAPSHOT_CHUNK_BYTES + 1, false)] {
             let chunk = ProvenChunk { bytes: vec![0; bytes].into(), proof: proof.clone() };
             let encoded = borsh::to_vec(&chunk).expect("in memory");

@@ -109,7 +109,7 @@ impl CheckpointTracker {
     }
 
     /// Records a committed block, and schedules a checkpoint if its height is a multiple of the interval.
-    pub(crate) fn committed(&mut self, committed: &CommittedBlock) {
+    pub(crate) fn record_commit(&mut self, committed: &CommittedBlock) {
         if committed.block.height().number().is_multiple_of(self.interval) {
             self.await_state(committed);
         }
@@ -165,7 +165,7 @@ impl CheckpointTracker {
     }
 
     /// Returns whether a vote is new and therefore worth verifying.
-    pub(crate) fn wants(&self, vote: &CheckpointVote) -> bool {
+    pub(crate) fn is_new_vote(&self, vote: &CheckpointVote) -> bool {
         let height = vote.checkpoint.height;
         let kept = self.votes.get(&vote.voter);
         let is_newer = kept.is_none_or(|kept| {
@@ -176,8 +176,8 @@ impl CheckpointTracker {
             && (known.is_some_and(|known| known.get() != vote) || known.is_none() && is_newer)
     }
 
-    /// Counts a vote for which `wants` returned `true`.
-    pub(crate) fn count(&mut self, vote: Verified<CheckpointVote>) -> TallyOutcome {
+    /// Counts a vote for which `is_new_vote` returned `true`.
+    pub(crate) fn count_vote(&mut self, vote: Verified<CheckpointVote>) -> TallyOutcome {
         let height = vote.get().checkpoint.height;
         let kept = self.votes.entry(vote.get().voter).or_default();
         match kept.get(&height) {
@@ -232,7 +232,7 @@ impl CheckpointTracker {
     }
 
     /// Returns the height at which the application last replaced its state with a snapshot.
-    pub(crate) const fn installed(&self) -> Height {
+    pub(crate) const fn installed_height(&self) -> Height {
         self.installed
     }
 
@@ -281,7 +281,7 @@ impl CheckpointTracker {
 
     /// Compares the certified state with the local state, at the lowest checkpoint height for which both are
     /// known.
-    pub(crate) fn settle(&mut self) -> Option<CheckpointOutcome> {
+    pub(crate) fn compare_next_certificate(&mut self) -> Option<CheckpointOutcome> {
         let comparable = self.certified.iter().find_map(|(height, certificate)| {
             let due = self.due.get(height).filter(|_| self.has_required_signers(certificate.get()))?;
             Some((*height, certificate.get().clone(), due.qc.clone(), due.state?))

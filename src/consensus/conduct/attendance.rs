@@ -51,18 +51,18 @@ impl VoteAttendance {
     }
 
     /// Records a peer's vote. A retransmitted old vote has no effect.
-    pub(crate) fn voted(&mut self, peer: ReplicaIndex, slot: Slot) {
+    pub(crate) fn record_vote(&mut self, peer: ReplicaIndex, slot: Slot) {
         self.missed.get_mut(peer.as_usize()).and_then(|missed| missed.take_if(|missed| missed.first <= slot));
     }
 
     /// Records that this replica has abandoned its view.
-    pub(crate) fn view_failed(&mut self) {
+    pub(crate) fn record_view_failure(&mut self) {
         self.missed.iter_mut().flatten().for_each(|missed| missed.has_view_failed = true);
     }
 
     /// Records that a peer has abandoned a view. This excuses one missed vote, because the proposal may not
     /// have reached the peer.
-    pub(crate) fn peer_abandoned_view(&mut self, peer: ReplicaIndex) {
+    pub(crate) fn record_peer_abandoned_view(&mut self, peer: ReplicaIndex) {
         self.missed
             .get_mut(peer.as_usize())
             .and_then(|missed| missed.take_if(|missed| missed.second_at.is_none()));
@@ -70,11 +70,11 @@ impl VoteAttendance {
 
     /// Clears the votes that a peer missed while its connection was down. The status has already shown that
     /// period as an outage.
-    pub(crate) fn reconnected(&mut self, peer: ReplicaIndex) {
+    pub(crate) fn record_reconnect(&mut self, peer: ReplicaIndex) {
         self.missed.get_mut(peer.as_usize()).and_then(Option::take);
     }
 
-    pub(crate) fn not_voting(&self, now: Millis) -> Vec<ReplicaIndex> {
+    pub(crate) fn non_voting_peers(&self, now: Millis) -> Vec<ReplicaIndex> {
         let is_overdue = |missed: &MissedVotes| {
             missed.first_at.plus(NOT_VOTING_AFTER) <= now
                 && missed.second_at.map_or(missed.has_view_failed, |at| at.plus(VOTE_DELAY) <= now)
@@ -94,18 +94,18 @@ mod tests {
         let (mut attendance, peer) = (VoteAttendance::new(4), ReplicaIndex::new(3));
         let (slot, at) = (|view| Slot::view(View::new(view)), Millis::from_secs);
         attendance.expect_vote(peer, slot(7), at(0));
-        assert_eq!(attendance.not_voting(at(60)), [], "one slot may be skipped");
+        assert_eq!(attendance.non_voting_peers(at(60)), [], "one slot may be skipped");
         attendance.expect_vote(peer, slot(8), at(1));
-        assert_eq!([4, 5].map(|second| attendance.not_voting(at(second)).len()), [0, 1]);
-        attendance.voted(peer, slot(6));
-        assert_eq!(attendance.not_voting(at(5)), [peer], "an old vote does not clear the missed votes");
-        attendance.voted(peer, slot(7));
-        assert_eq!(attendance.not_voting(at(5)), []);
+        assert_eq!([4, 5].map(|second| attendance.non_voting_peers(at(second)).len()), [0, 1]);
+        attendance.record_vote(peer, slot(6));
+        assert_eq!(attendance.non_voting_peers(at(5)), [peer], "an old vote does not clear the missed votes");
+        attendance.record_vote(peer, slot(7));
+        assert_eq!(attendance.non_voting_peers(at(5)), []);
 
         attendance.expect_vote(peer, slot(9), at(10));
-        attendance.view_failed();
-        assert_eq!(attendance.not_voting(at(15)), [peer], "without a quorum there is no second slot");
-        attendance.peer_abandoned_view(peer);
-        assert_eq!(attendance.not_voting(at(15)), []);
+        attendance.record_view_failure();
+        assert_eq!(attendance.non_voting_peers(at(15)), [peer], "without a quorum there is no second slot");
+        attendance.record_peer_abandoned_view(peer);
+        assert_eq!(attendance.non_voting_peers(at(15)), []);
     }
 }

@@ -83,33 +83,36 @@ impl SlotStatement {
     }
 
     /// Creates a statement from a vote of the given kind.
-    pub(crate) fn vote(kind: StatementKind, vote: &Vote) -> Self {
+    pub(crate) fn from_vote(kind: StatementKind, vote: &Vote) -> Self {
         let Vote { view, height, block, voter, signature } = vote;
-        Self::new(kind, Slot::of(kind, *view, *height), *voter, &(view, height, block), *signature)
+        Self::new(kind, Slot::for_statement(kind, *view, *height), *voter, &(view, height, block), *signature)
     }
 
-    pub(crate) fn proposal(proposal: &Proposal) -> Self {
+    pub(crate) fn from_proposal(proposal: &Proposal) -> Self {
         let block = &proposal.block;
         let signed = (block.view(), block.id(), proposal.certificates_digest());
         let slot = Slot::view(block.view());
         Self::new(StatementKind::Proposal, slot, block.proposer(), &signed, proposal.signature)
     }
 
-    pub(crate) fn timeout(timeout: &Timeout) -> Self {
+    pub(crate) fn from_timeout(timeout: &Timeout) -> Self {
         let Timeout { view, high_qc, sender, signature, .. } = timeout;
         Self::new(StatementKind::Timeout, Slot::view(*view), *sender, &(view, high_qc.view), *signature)
     }
 
     /// Returns a statement of the given kind for each vote in a quorum certificate.
-    pub(crate) fn votes(kind: StatementKind, qc: &QuorumCertificate) -> impl Iterator<Item = Self> {
-        let slot = Slot::of(kind, qc.view, qc.height);
+    pub(crate) fn from_quorum_certificate(
+        kind: StatementKind,
+        qc: &QuorumCertificate,
+    ) -> impl Iterator<Item = Self> {
+        let slot = Slot::for_statement(kind, qc.view, qc.height);
         qc.signatures.iter().map(move |(signer, signature)| {
             Self::new(kind, slot, *signer, &(qc.view, qc.height, qc.block), *signature)
         })
     }
 
     /// Returns a statement for each timeout in a timeout certificate.
-    pub(crate) fn timeouts(tc: &TimeoutCertificate) -> impl Iterator<Item = Self> {
+    pub(crate) fn from_timeout_certificate(tc: &TimeoutCertificate) -> impl Iterator<Item = Self> {
         tc.timeouts.iter().map(|timeout| {
             let signed = (tc.view, timeout.high_qc_view);
             Self::new(StatementKind::Timeout, Slot::view(tc.view), timeout.signer, &signed, timeout.signature)
@@ -161,7 +164,7 @@ impl EquivocationDetector {
     }
 
     /// Drops the statements for slots that are far from `current`.
-    pub(crate) fn enter(&mut self, current: Slot) {
+    pub(crate) fn prune_distant_slots(&mut self, current: Slot) {
         self.statements.retain(|slot, _| is_near(*slot, current));
     }
 
@@ -200,8 +203,8 @@ impl EquivocationDetector {
 
     /// Returns evidence for a validly signed proposal whose certificates are invalid or do not entitle the
     /// signer to propose.
-    pub(crate) fn invalid_certificate(&mut self, proposal: &Proposal) -> Option<Evidence> {
-        let spoken = SlotStatement::proposal(proposal);
+    pub(crate) fn invalid_certificate_evidence(&mut self, proposal: &Proposal) -> Option<Evidence> {
+        let spoken = SlotStatement::from_proposal(proposal);
         let (offender, slot) = (spoken.signer, spoken.slot);
         if self.is_report_suppressed(offender, ConsensusOffence::InvalidCertificate, slot) {
             return None;
@@ -218,7 +221,7 @@ impl EquivocationDetector {
     }
 
     /// Returns evidence for two conflicting, verified checkpoint votes from one replica for the same height.
-    pub(crate) fn second_checkpoint(
+    pub(crate) fn conflicting_checkpoint_evidence(
         &mut self,
         first: &CheckpointVote,
         second: &CheckpointVote,

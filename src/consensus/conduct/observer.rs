@@ -75,7 +75,7 @@ pub(crate) enum ObservedMessage {
 }
 
 impl ObservedMessage {
-    pub(crate) fn of(from: ReplicaIndex, message: &Message) -> Self {
+    pub(crate) fn from_message(from: ReplicaIndex, message: &Message) -> Self {
         let (kind, vote) = match message {
             Message::Commands(_) => return Self::Batch,
             Message::Vote(vote) => (StatementKind::Vote, vote),
@@ -98,7 +98,7 @@ impl ObservedMessage {
             | Message::Pbft(_) => return Self::Other,
         };
         if vote.voter == from {
-            Self::Vote((kind, Slot::of(kind, vote.view, vote.height)))
+            Self::Vote((kind, Slot::for_statement(kind, vote.view, vote.height)))
         } else {
             Self::Other
         }
@@ -142,14 +142,14 @@ impl Observer {
         self.counts.add(from, counter, 1);
         self.counts.extend(refused.map(|refused| (from, refused.counter(), 1)));
         if matches!(received, ObservedMessage::GaveUp) {
-            self.attendance.peer_abandoned_view(from);
+            self.attendance.record_peer_abandoned_view(from);
         }
         if let ObservedMessage::Vote(ballot) = received
             && !refused.is_some_and(InputRejection::is_unsound)
         {
             self.close_rounds(now);
-            self.remember(from, ballot);
-            self.attendance.voted(from, ballot.1);
+            self.remember_vote(from, ballot);
+            self.attendance.record_vote(from, ballot.1);
             if let Some(round) = self.rounds.iter_mut().rfind(|round| round.ballot == ballot)
                 && let Some(index) = round.awaited.iter().position(|peer| *peer == from)
             {
@@ -184,7 +184,7 @@ impl Observer {
         }
     }
 
-    fn remember(&mut self, peer: ReplicaIndex, ballot: VoteKey) {
+    fn remember_vote(&mut self, peer: ReplicaIndex, ballot: VoteKey) {
         let votes = &mut self.votes[peer.as_usize()];
         if votes.len() == REMEMBERED_VOTES {
             votes.pop_front();
@@ -235,7 +235,7 @@ impl Observer {
 
     /// Records that the replica has abandoned `view` (rule CONS-O3).
     pub(crate) fn abandon_view(&mut self, view: View, leader: ReplicaIndex) {
-        self.attendance.view_failed();
+        self.attendance.record_view_failure();
         if matches!(self.turn, ProposalWait::Awaited(awaited, _) if awaited == view) {
             self.turn = ProposalWait::Missed(view);
             self.count_leader_turn(leader, Some(ConductCounter::ProposalsWithheld));

@@ -7,6 +7,31 @@
 #[doc(hidden)]
 impl Core {
     #[must_use]
+    pub fn observed(&self) -> &ConductCounts {
+        self.conduct_counts()
+    }
+
+    #[must_use]
+    pub fn buffered(&self) -> BufferUsage {
+        self.buffer_usage()
+    }
+
+    #[must_use]
+    pub fn fetching(&self) -> Option<Height> {
+        self.fetch_target_height()
+    }
+
+    #[must_use]
+    pub fn transfer(&self) -> Option<TransferProgress> {
+        self.transfer_progress()
+    }
+
+    #[must_use]
+    pub fn installed(&self) -> Height {
+        self.installed_height()
+    }
+
+    #[must_use]
     pub fn forgotten(&self) -> Option<View> {
         self.lost_journal_view()
     }
@@ -14,6 +39,14 @@ impl Core {
     #[must_use]
     pub fn is_silent(&self) -> bool {
         self.is_signing_disabled()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl CoreRecovery {
+    pub fn record(&mut self, record: ConsensusRecord) -> Result<Option<CommittedBlock>, RecoveryError> {
+        self.replay_record(record)
     }
 }
 
@@ -131,25 +164,25 @@ impl Core {
     #[doc(hidden)]
     #[must_use]
     pub fn pending_memory(&self) -> (usize, usize) {
-        with!(&self.0, machine => machine.pending.memory())
+        with!(&self.0, machine => machine.pending.memory_usage())
     }
 
     /// Returns the counters of peer behaviour that this replica has collected since it started (rules CONS-O1
     /// to CONS-O3).
     #[must_use]
-    pub fn observed(&self) -> &ConductCounts {
+    pub fn conduct_counts(&self) -> &ConductCounts {
         with!(&self.0, machine => machine.conduct_counts())
     }
 
     /// Returns the peers whose votes have been missing for five seconds and in more than one slot.
     #[must_use]
-    pub fn not_voting(&self, now: Millis) -> Vec<ReplicaIndex> {
-        with!(&self.0, machine => machine.observer.attendance.not_voting(now))
+    pub fn non_voting_peers(&self, now: Millis) -> Vec<ReplicaIndex> {
+        with!(&self.0, machine => machine.observer.attendance.non_voting_peers(now))
     }
 
     /// Returns how many votes, blocks and commands from peers and submitters are held in memory.
     #[must_use]
-    pub fn buffered(&self) -> BufferUsage {
+    pub fn buffer_usage(&self) -> BufferUsage {
         with!(&self.0, machine => machine.buffer_usage())
     }
 
@@ -162,7 +195,7 @@ impl Core {
     /// Returns the certified height that the replica is fetching blocks up to, or `None` if no fetch is in
     /// progress.
     #[must_use]
-    pub fn fetching(&self) -> Option<Height> {
+    pub fn fetch_target_height(&self) -> Option<Height> {
         with!(&self.0, machine => machine.fetch_target_height())
     }
 
@@ -185,8 +218,8 @@ impl Core {
 
     /// Returns the progress of the current state transfer, if there is one.
     #[must_use]
-    pub fn transfer(&self) -> Option<TransferProgress> {
-        with!(&self.0, machine => machine.transfer())
+    pub fn transfer_progress(&self) -> Option<TransferProgress> {
+        with!(&self.0, machine => machine.transfer_progress())
     }
 
     /// Returns the newest certified checkpoint that matches this replica's own state (rule CONS-K2).
@@ -200,7 +233,7 @@ impl Core {
     ///
     /// Any state that the application reports before loading that checkpoint is stale.
     #[must_use]
-    pub fn installed(&self) -> Height {
+    pub fn installed_height(&self) -> Height {
         with!(&self.0, machine => machine.installed_height())
     }
 
@@ -258,7 +291,10 @@ impl CoreRecovery {
     ///
     /// # Errors
     /// Returns [`RecoveryError`] if the record contradicts earlier records.
-    pub fn record(&mut self, record: ConsensusRecord) -> Result<Option<CommittedBlock>, RecoveryError> {
+    pub fn replay_record(
+        &mut self,
+        record: ConsensusRecord,
+    ) -> Result<Option<CommittedBlock>, RecoveryError> {
         with!(&mut self.0.0, machine => machine.replay_record(record))
     }
 

@@ -164,7 +164,8 @@ impl InMemoryCoreCluster {
                     self.in_flight.extend(text.map(|text| (me, to, text)));
                 }
                 Output::ServeChunks { to, request } => {
-                    let chunks = self.served_snapshot.as_ref().map(|snapshot| chunks_of(snapshot, request));
+                    let chunks =
+                        self.served_snapshot.as_ref().map(|snapshot| chunk_response(snapshot, request));
                     self.in_flight.extend(chunks.map(|chunks| (me, to, Message::Chunks(chunks))));
                 }
                 Output::Evidence(evidence) => self.evidence.push((from, *evidence)),
@@ -224,7 +225,7 @@ impl InMemoryCoreCluster {
         let mut recovery = CoreRecovery::new(config_with_protocol(self.protocol, replicas, index));
         let mut commits = Vec::new();
         for record in self.journals[usize::from(index)].clone() {
-            let committed = recovery.record(record).expect("the replica's own journal is consistent");
+            let committed = recovery.replay_record(record).expect("the replica's own journal is consistent");
             commits.extend(committed.map(|committed| committed.block.id()));
         }
         self.commits[usize::from(index)] = commits;
@@ -234,13 +235,13 @@ impl InMemoryCoreCluster {
 }
 
 /// Returns up to two chunks of `snapshot`, starting at the requested index.
-fn chunks_of(snapshot: &StateSnapshot, request: ChunkRequest) -> Chunks {
+fn chunk_response(snapshot: &StateSnapshot, request: ChunkRequest) -> Chunks {
     let ChunkRequest { height, root, first } = request;
     let leaves: Vec<_> = snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect();
     let chunks = snapshot.chunks().iter().enumerate().skip(first as usize).take(2);
     let chunks = chunks.map(|(index, bytes)| ProvenChunk {
         bytes: Arc::clone(bytes),
-        proof: InclusionProof::of(&leaves, index).expect("the chunk index is in range"),
+        proof: InclusionProof::for_leaf(&leaves, index).expect("the chunk index is in range"),
     });
     Chunks { height, root, first, chunks: chunks.collect() }
 }
@@ -384,7 +385,7 @@ fn blocks_shrink_when_views_fail_at_the_maximum_timeout_and_grow_with_commits() 
     assert_eq!(rooms[17], MIN_BLOCK_SIZE_LIMIT);
 
     let mut cluster = InMemoryCoreCluster::new(4);
-    cluster.cores[0].hotstuff_mut().block_size_limit.view_failed();
+    cluster.cores[0].hotstuff_mut().block_size_limit.record_view_failure();
     for number in 0..MAX_BLOCK_BYTES / MIN_BLOCK_SIZE_LIMIT {
         cluster
             .handle_input(0, Input::Submit(command(&number.to_string())))
@@ -466,10 +467,10 @@ fn a_vote_with_the_wrong_height_does_not_corrupt_the_certificate() {
 /// Returns a certificate for `block`, signed by the quorum of replicas with the lowest indexes.
 fn certificate(replicas: u16, block: &Block) -> QuorumCertificate {
     let committee = committee(replicas);
-    signed_by((0..replicas).take(committee.size().quorum()), &committee, block)
+    certificate_signed_by((0..replicas).take(committee.size().quorum()), &committee, block)
 }
 
-fn signed_by(
+fn certificate_signed_by(
     voters: impl IntoIterator<Item = u16>,
     committee: &Committee,
     block: &Block,
@@ -701,7 +702,7 @@ fn leaders_propose_empty_blocks_when_uncommitted_blocks_pile_up() {
     let machine = cluster.cores[0].hotstuff();
     let path = machine
         .tree
-        .path(cluster.cores[0].high_qc().get().block)
+        .path_from_tip(cluster.cores[0].high_qc().get().block)
         .expect("the replica has voted for every block on the path");
     let bytes: usize = path.iter().map(|block| block.size_bytes()).sum();
     let most = crate::limits::MAX_UNCOMMITTED_BYTES;

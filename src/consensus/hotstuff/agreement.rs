@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::{pacemaker::Pacemaker, phases::phases, safety::SafetyRecord};
+use super::{pacemaker::Pacemaker, phases::phase_count, safety::SafetyRecord};
 use crate::{
     chain::block::Block,
     conduct::misbehaviour::{SignatureVerified, SlotStatement},
@@ -46,7 +46,7 @@ impl HotStuff {
         let (committee, size) = (&config.committee, config.committee.size());
         Self {
             safety: SafetyRecord::new(committee),
-            pacemaker: Pacemaker::new(size, config.times, phases(committee.protocol())),
+            pacemaker: Pacemaker::new(size, config.times, phase_count(committee.protocol())),
             votes: VoteCollector::new(StatementKind::Vote, size),
             candidate: None,
             own_proposal: None,
@@ -189,14 +189,17 @@ impl Agreement for Machine<HotStuff> {
             // These signatures are unverified, so search them for evidence only if the signer list has a
             // valid size and order.
             if check_signers(&self.committee, qc.signatures.iter().map(|(signer, _)| *signer)).is_ok() {
-                self.record_statements(SlotStatement::votes(StatementKind::Vote, qc), SignatureVerified::No);
+                self.record_statements(
+                    SlotStatement::from_quorum_certificate(StatementKind::Vote, qc),
+                    SignatureVerified::No,
+                );
             }
             return Ok(known);
         }
         let verified = qc.clone().verify(&self.committee)?;
         self.detect_lost_journal_in_qc(StatementKind::Vote, verified.get());
         self.record_statements(
-            SlotStatement::votes(StatementKind::Vote, verified.get()),
+            SlotStatement::from_quorum_certificate(StatementKind::Vote, verified.get()),
             SignatureVerified::Yes,
         );
         Ok(verified)
@@ -212,9 +215,9 @@ impl Agreement for Machine<HotStuff> {
             // HS-P5: a quorum received the leader's proposal in time, even if it arrives here late.
             let leader = self.protocol.pacemaker.leader(qc.get().view);
             self.protocol.pacemaker.mark_responsive(leader);
-            self.protocol.pacemaker.view_succeeded();
+            self.protocol.pacemaker.record_view_success();
         }
-        if self.tree.path(qc.get().block).is_some() {
+        if self.tree.path_from_tip(qc.get().block).is_some() {
             self.commit_with_qc(qc.get());
         } else {
             self.fetch.set_target(qc);
@@ -222,7 +225,7 @@ impl Agreement for Machine<HotStuff> {
     }
 
     fn has_arrived(&self, qc: &QuorumCertificate) -> bool {
-        self.tree.path(qc.block).is_some()
+        self.tree.path_from_tip(qc.block).is_some()
     }
 
     fn certify_answer(&self, chain: Vec<Arc<Block>>) -> Option<Message> {
@@ -235,10 +238,10 @@ impl Agreement for Machine<HotStuff> {
 
     fn go_on(&mut self) {
         let high_qc = self.high_qc().clone();
-        if self.tree.path(high_qc.get().block).is_some() {
+        if self.tree.path_from_tip(high_qc.get().block).is_some() {
             self.commit_with_qc(high_qc.get());
         } else {
-            self.fetch.done();
+            self.fetch.clear_target();
             self.fetch.set_target(&high_qc);
         }
     }
@@ -248,7 +251,7 @@ impl Agreement for Machine<HotStuff> {
         ProtocolSafetyState::HotStuff(Box::new(HotStuffSafety {
             vote: safety.last_vote().cloned(),
             timeout: safety.last_timeout().cloned(),
-            proposal: own_proposal.as_ref().map(|own| (own.block.id(), StoredProposal::of(own))),
+            proposal: own_proposal.as_ref().map(|own| (own.block.id(), StoredProposal::from_proposal(own))),
             proposed: self.signer.last_signed_slot(StatementKind::Proposal).view,
             checkpoints: self.signer.checkpoint_votes().cloned().collect(),
             high_qc: safety.high_qc().get().clone(),

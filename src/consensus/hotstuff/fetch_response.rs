@@ -40,7 +40,7 @@ impl Machine<HotStuff> {
         from: ReplicaIndex,
         response: BlockResponse,
     ) -> Result<(), InputRejection> {
-        if !self.fetch.answered(from) {
+        if !self.fetch.record_response(from) {
             return Err(InputRejection::Unsolicited);
         }
         let chain = self.verify_chain(response);
@@ -62,7 +62,7 @@ impl Machine<HotStuff> {
         // Some or all of the blocks may have been committed since the request was sent.
         blocks.retain(|block| block.height() > self.tree.committed_height());
         let Some(first) = blocks.first() else { return Ok(Vec::new()) };
-        if self.tree.path(first.parent()).is_none() {
+        if self.tree.path_from_tip(first.parent()).is_none() {
             return Err(InputRejection::BrokenChain);
         }
         let mut justify = self.verify_qc(first.justify())?;

@@ -41,7 +41,7 @@ impl Machine<HotStuff> {
         let (justify, entry) = self
             .apply_proposal_certificates(&proposal)
             .inspect_err(|_| self.report_invalid_proposal(&proposal))?;
-        self.record_statements([SlotStatement::proposal(proposal.get())], SignatureVerified::Yes);
+        self.record_statements([SlotStatement::from_proposal(proposal.get())], SignatureVerified::Yes);
         let block = with_checked_justify(Arc::clone(&proposal.get().block), &justify);
         if view < self.view() {
             self.store_late_block(&block);
@@ -71,7 +71,7 @@ impl Machine<HotStuff> {
 
     /// Emits evidence against the signer of an invalid proposal (rule CONS-Y2).
     fn report_invalid_proposal(&mut self, proposal: &Verified<Proposal>) {
-        let evidence = self.equivocation_detector.invalid_certificate(proposal.get());
+        let evidence = self.equivocation_detector.invalid_certificate_evidence(proposal.get());
         self.outputs.extend(evidence.map(|evidence| Output::Evidence(Box::new(evidence))));
     }
 
@@ -93,7 +93,7 @@ impl Machine<HotStuff> {
     /// Stores a block that arrived after its own certificate, so that it need not be fetched.
     fn store_late_block(&mut self, block: &Arc<Block>) {
         let certificate = self.protocol.safety.high_qc().clone();
-        if certificate.get().block == block.id() && self.tree.path(block.parent()).is_some() {
+        if certificate.get().block == block.id() && self.tree.path_from_tip(block.parent()).is_some() {
             self.store_block(block);
             self.commit_with_qc(block.justify());
             self.commit_with_qc(certificate.get());
@@ -102,9 +102,9 @@ impl Machine<HotStuff> {
 
     /// Searches a TC for signatures of this replica that are missing from its journal (rule CONS-R2).
     fn detect_lost_journal_in_tc(&mut self, tc: &TimeoutCertificate) {
-        self.record_statements(SlotStatement::timeouts(tc), SignatureVerified::Yes);
+        self.record_statements(SlotStatement::from_timeout_certificate(tc), SignatureVerified::Yes);
         self.record_statements(
-            SlotStatement::votes(StatementKind::Vote, &tc.high_qc),
+            SlotStatement::from_quorum_certificate(StatementKind::Vote, &tc.high_qc),
             SignatureVerified::Yes,
         );
         let mine = tc.timeouts.iter().any(|timeout| timeout.signer == self.me);
@@ -126,7 +126,10 @@ impl Machine<HotStuff> {
             return Ok(());
         }
         if view < current {
-            self.record_statements([SlotStatement::vote(StatementKind::Vote, &vote)], SignatureVerified::No);
+            self.record_statements(
+                [SlotStatement::from_vote(StatementKind::Vote, &vote)],
+                SignatureVerified::No,
+            );
             if view.number().saturating_add(STALE_VOTE_LAG_VIEWS) <= current.number() {
                 self.reply_with_certificates(now, from);
             }
@@ -135,12 +138,12 @@ impl Machine<HotStuff> {
         if view > current.next() {
             return Err(InputRejection::ViewAhead);
         }
-        if self.protocol.votes.has(&vote) {
+        if self.protocol.votes.contains_vote(&vote) {
             return Ok(());
         }
         let vote = vote.verify(&self.committee)?;
         self.record_statements(
-            [SlotStatement::vote(StatementKind::Vote, vote.get())],
+            [SlotStatement::from_vote(StatementKind::Vote, vote.get())],
             SignatureVerified::Yes,
         );
         match self.protocol.votes.count(vote) {
@@ -156,12 +159,12 @@ impl Machine<HotStuff> {
         timeout: Timeout,
     ) -> Result<(), InputRejection> {
         if !self.is_timeout_relevant(&timeout) {
-            self.record_statements([SlotStatement::timeout(&timeout)], SignatureVerified::No);
+            self.record_statements([SlotStatement::from_timeout(&timeout)], SignatureVerified::No);
             self.reply_with_certificates(now, from);
             return Ok(());
         }
         let mut timeout = timeout.verify(&self.committee)?.into_inner();
-        self.record_statements([SlotStatement::timeout(&timeout)], SignatureVerified::Yes);
+        self.record_statements([SlotStatement::from_timeout(&timeout)], SignatureVerified::Yes);
         // HS-P2: apply the certificates before checking the view.
         let high_qc = self.verify_qc(&timeout.high_qc)?;
         self.absorb_qc(&high_qc);

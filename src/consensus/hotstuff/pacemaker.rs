@@ -167,7 +167,7 @@ impl Pacemaker {
     }
 
     /// Records that the previous view ended with a QC for its block.
-    pub(super) const fn view_succeeded(&mut self) {
+    pub(super) const fn record_view_success(&mut self) {
         self.previous_view_succeeded = true;
     }
 
@@ -425,7 +425,7 @@ mod tests {
                 now = now.plus(Millis::new(took));
                 pacemaker.record_commit(pacemaker.view());
                 pacemaker.enter(pacemaker.view());
-                pacemaker.view_succeeded();
+                pacemaker.record_view_success();
             }
             pacemaker.start_timer(now);
             pacemaker.duration().as_millis()

@@ -125,7 +125,7 @@ impl Machine<HotStuff> {
             safety.last_timeout().filter(|timeout| timeout.view == view).cloned().map(Message::Timeout),
         ];
         let high_qc = safety.high_qc().clone();
-        if self.tree.path(high_qc.get().block).is_none() {
+        if self.tree.path_from_tip(high_qc.get().block).is_none() {
             self.fetch.set_target(&high_qc);
         } else {
             // Commit records are written without a sync, so the newest one may be missing.

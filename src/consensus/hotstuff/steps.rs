@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::{
     agreement::{CandidateProposal, HotStuff},
-    phases::phases,
+    phases::phase_count,
 };
 use crate::{
     chain::block::{Block, Payload},
@@ -38,7 +38,7 @@ impl Machine<HotStuff> {
         proposed
             || self
                 .tree
-                .path(self.protocol.safety.high_qc().get().block)
+                .path_from_tip(self.protocol.safety.high_qc().get().block)
                 .is_some_and(|path| path.iter().any(awaited))
     }
 
@@ -59,20 +59,21 @@ impl Machine<HotStuff> {
             let Some(tc) = self.protocol.pacemaker.entry_tc() else { return false };
             Some(tc.clone())
         };
-        let Some(path) = self.tree.path(justify.get().block) else {
+        let Some(path) = self.tree.path_from_tip(justify.get().block) else {
             self.fetch.set_target(&justify);
             return false;
         };
         let is_piling_up =
             path.iter().map(|block| block.size_bytes()).sum::<usize>() >= MAX_UNCOMMITTED_BYTES;
-        let payload = if is_piling_up { Payload::default() } else { self.payload_after(&path) }; // CONS-D3
+        // CONS-D3
+        let payload = if is_piling_up { Payload::default() } else { self.select_payload_after(&path) };
         let entry_tc = entry.as_ref().map(|tc| tc.get().clone());
         let proposal = self.protocol.safety.propose(&mut self.signer, view, entry_tc, payload);
         let block = Arc::clone(&proposal.block);
         self.store_block(&block);
         self.outputs.push_back(Output::Persist(ConsensusRecord::Proposal {
             block: block.id(),
-            proposal: StoredProposal::of(&proposal),
+            proposal: StoredProposal::from_proposal(&proposal),
         }));
         self.outputs.push_back(Output::Broadcast(Message::Proposal(proposal.clone())));
         self.protocol.own_proposal = Some(proposal);
@@ -91,7 +92,7 @@ impl Machine<HotStuff> {
         {
             return false;
         }
-        if self.tree.path(block.parent()).is_none() {
+        if self.tree.path_from_tip(block.parent()).is_none() {
             let justify = candidate.justify.clone();
             self.fetch.set_target(&justify);
             return false;
@@ -170,7 +171,7 @@ impl Machine<HotStuff> {
         self.protocol.pacemaker.keep_tc(tc);
         let had_longest_timer = self.protocol.pacemaker.has_longest_timer();
         if self.enter_after(tc.get().view) && had_longest_timer {
-            self.block_size_limit.view_failed();
+            self.block_size_limit.record_view_failure();
         }
     }
 
@@ -181,7 +182,7 @@ impl Machine<HotStuff> {
         if rises {
             let view = self.view();
             self.protocol.votes.prune_before(Slot::view(view));
-            self.equivocation_detector.enter(Slot::view(view));
+            self.equivocation_detector.prune_distant_slots(Slot::view(view));
             self.protocol.candidate = None;
             self.protocol.own_proposal = None;
         }
@@ -192,7 +193,7 @@ impl Machine<HotStuff> {
     /// certified blocks in consecutive views (rule HS-C1).
     fn qc_committed_by(&self, qc: &QuorumCertificate) -> Option<QuorumCertificate> {
         let mut first = qc;
-        for _ in 1..phases(self.committee.protocol()) {
+        for _ in 1..phase_count(self.committee.protocol()) {
             let block = self.tree.get(first.block)?;
             if block.view() != first.view || block.justify().view.next() != first.view {
                 return None;
@@ -205,7 +206,7 @@ impl Machine<HotStuff> {
     /// Commits the block whose chain `qc` completes, and that block's uncommitted ancestors.
     pub(super) fn commit_with_qc(&mut self, qc: &QuorumCertificate) {
         let Some(justify) = self.qc_committed_by(qc) else { return };
-        let Some(path) = self.tree.path(justify.block) else { return };
+        let Some(path) = self.tree.path_from_tip(justify.block) else { return };
         let mut certificates: Vec<_> = path.iter().skip(1).map(|block| block.justify().clone()).collect();
         certificates.push(justify);
         for (block, certificate) in path.into_iter().zip(certificates) {

@@ -93,7 +93,7 @@ async fn event_loop(
 ) -> Result<(), JournalError> {
     let TaskChannels { mut requests, events, status } = ends;
     inbox.set_priority_filter(is_priority_frame);
-    inbox.read_batches(decode_batch);
+    inbox.set_batch_decoder(decode_batch);
     let mut task = ConsensusTask::new(opened, links, events.clone());
     task.flush_outputs()?;
     let mut housekeeping = tokio::time::interval(HOUSEKEEPING_INTERVAL);
@@ -101,7 +101,7 @@ async fn event_loop(
     loop {
         let timer = task.next_timer();
         tokio::select! {
-            inbound = inbox.recv(), if !task.is_behind() => match inbound {
+            inbound = inbox.recv(), if !task.is_application_behind() => match inbound {
                 Some(inbound) => task.receive(inbound),
                 None => return Ok(()),
             },
@@ -109,7 +109,7 @@ async fn event_loop(
                 Some(request) => task.serve_batch(request, &mut requests)?,
                 None => return Ok(()),
             },
-            () = tokio::time::sleep_until(timer), if !task.is_behind() => task.input(None, Input::Timer),
+            () = tokio::time::sleep_until(timer), if !task.is_application_behind() => task.pass_input_to_core(None, Input::Timer),
             _ = housekeeping.tick() => task.run_housekeeping(&status),
             permit = events.reserve(), if !task.backlog.is_empty() => match (permit, task.backlog.pop()) {
                 (Ok(permit), Some(event)) => permit.send(event),
@@ -121,7 +121,7 @@ async fn event_loop(
         let round_began = Instant::now();
         for _ in 0..ROUND_INPUTS {
             // Alternate between peer messages and application requests, so that neither starves the other.
-            let inbound = if task.is_behind() { None } else { inbox.try_recv() };
+            let inbound = if task.is_application_behind() { None } else { inbox.try_recv() };
             let request = requests.try_recv().ok();
             let is_idle = inbound.is_none() && request.is_none();
             if let Some(inbound) = inbound {
@@ -136,9 +136,9 @@ async fn event_loop(
                 break;
             }
         }
-        if !task.is_behind() {
+        if !task.is_application_behind() {
             task.batches.handle_timer(task.now());
-            task.deliver();
+            task.handle_batch_outputs();
         }
         task.flush_outputs()?;
     }
@@ -223,11 +223,11 @@ impl<D: Disk> ConsensusTask<D> {
         let due =
             self.core.next_timeout().into_iter().chain(self.batches.next_timeout()).min().unwrap_or(never);
         let due = self.started_at + Duration::from_millis(due.as_millis());
-        self.delayed_frames.due().map_or(due, |held| held.min(due))
+        self.delayed_frames.next_send_time().map_or(due, |held| held.min(due))
     }
 
     /// Returns whether reading from peers is paused until the application catches up (rule CONS-L1).
-    const fn is_behind(&self) -> bool {
+    const fn is_application_behind(&self) -> bool {
         self.backlog.is_full()
     }
 
@@ -263,16 +263,16 @@ impl<D: Disk> ConsensusTask<D> {
                 self.count_rejection(from, "malformed", &why);
             }
         }
-        self.deliver();
+        self.handle_batch_outputs();
     }
 
     /// Handles the outputs of the batch layer: delivers peer messages to the core, sends requests and
     /// responses, and counts rejections.
-    fn deliver(&mut self) {
+    fn handle_batch_outputs(&mut self) {
         while let Some(output) = self.batches.poll_output() {
             match output {
                 BatchOutput::Deliver(from, message) => {
-                    self.input(Some(from), Input::Message { from, message });
+                    self.pass_input_to_core(Some(from), Input::Message { from, message });
                 }
                 BatchOutput::Ask(to, missing) => {
                     self.queue_frame(Some(to), PeerPayload::Batch(missing), SendPriority::Urgent);
@@ -288,7 +288,7 @@ impl<D: Disk> ConsensusTask<D> {
         }
     }
 
-    fn input(&mut self, from: Option<ReplicaIndex>, input: Input) {
+    fn pass_input_to_core(&mut self, from: Option<ReplicaIndex>, input: Input) {
         let now = self.now();
         if let Err(rejected) = self.core.handle(now, input)
             && let Some(from) = from
@@ -360,7 +360,7 @@ impl<D: Disk> ConsensusTask<D> {
                 // Collect the core's earlier outputs first, to preserve their order.
                 self.collect_outputs()?;
                 for note in notes {
-                    self.history.note(&note)?;
+                    self.history.append_note(&note)?;
                     self.must_sync = true;
                 }
                 let frames = then.into_iter().map(|endorsement| PendingOutput::Frame {
@@ -383,20 +383,20 @@ impl<D: Disk> ConsensusTask<D> {
             ConsensusRequest::Checkpoint { height, snapshot, notes, installed, ends } => {
                 // Ignore a stale snapshot: an event that resets the application to another state may still be
                 // queued.
-                if installed == self.core.installed() {
+                if installed == self.core.installed_height() {
                     let state = snapshot.id();
                     self.history.stage_snapshot(height, snapshot, notes);
                     let input = match ends {
                         Some(end) => Input::Ends { end, snapshot: state, installed },
                         None => Input::StateAt { height, snapshot: state, installed },
                     };
-                    self.input(None, input);
+                    self.pass_input_to_core(None, input);
                 }
             }
             ConsensusRequest::Unsound(peer) => {
                 self.record_invalid_message(peer, ConductCounter::RefusedSignatures);
             }
-            ConsensusRequest::Heed(caution) => self.input(None, Input::Caution(caution)),
+            ConsensusRequest::Heed(caution) => self.pass_input_to_core(None, Input::Caution(caution)),
             ConsensusRequest::Hinder(obstacle) => {
                 for peer in std::mem::replace(&mut self.faults, obstacle).cut {
                     self.handle_reconnect(peer);
@@ -441,14 +441,14 @@ impl<D: Disk> ConsensusTask<D> {
     /// Drains the core's outputs: appends records to the journal and queues everything else for release.
     fn collect_outputs(&mut self) -> Result<(), JournalError> {
         if std::mem::take(&mut self.has_new_commands) {
-            self.input(None, Input::Seal);
+            self.pass_input_to_core(None, Input::Seal);
         }
         while let Some(output) = self.core.poll_output() {
             match output {
                 Output::Persist(record) => {
                     if !self.must_sync {
                         // Outputs that precede this record need not wait for its sync.
-                        self.release();
+                        self.release_pending_outputs();
                     }
                     self.append(&record)?;
                     self.must_sync = true;
@@ -457,7 +457,7 @@ impl<D: Disk> ConsensusTask<D> {
                 Output::Send { to, message } => self.send(Some(to), message),
                 Output::Broadcast(message) => self.send(None, message),
                 Output::Commit(committed) => {
-                    self.batches.committed(self.now(), &committed.block);
+                    self.batches.record_commit(self.now(), &committed.block);
                     self.pending_outputs.push(PendingOutput::Event(ConsensusEvent::Committed(committed)));
                 }
                 Output::Stable { checkpoint, restated, reload } => {
@@ -474,10 +474,10 @@ impl<D: Disk> ConsensusTask<D> {
                     self.install(checkpoint, snapshot, &restated)?;
                 }
                 Output::ServeFromJournal { to, request } => {
-                    self.send_journal_response(to, self.history.answer(&request));
+                    self.send_journal_response(to, self.history.answer_block_request(&request));
                 }
                 Output::ServeChunks { to, request } => {
-                    let answer = self.history.chunks(&request);
+                    let answer = self.history.answer_chunk_request(&request);
                     self.send_journal_response(to, answer);
                 }
             }
@@ -505,7 +505,7 @@ impl<D: Disk> ConsensusTask<D> {
         reload: bool,
     ) -> Result<(), JournalError> {
         let height = checkpoint.height();
-        if !self.history.stable(checkpoint.clone(), restated)? {
+        if !self.history.write_stable_checkpoint(checkpoint.clone(), restated)? {
             tracing::warn!(
                 target: LOG_TARGET,
                 %height, "no checkpoint record was written to the journal at this height; the next checkpoint \
@@ -519,7 +519,7 @@ impl<D: Disk> ConsensusTask<D> {
         match self.history.reload(height) {
             Ok(Some(snapshot)) => {
                 self.reset_application_to(checkpoint, snapshot);
-                self.input(None, Input::Reloaded(height));
+                self.pass_input_to_core(None, Input::Reloaded(height));
             }
             Ok(None) => tracing::warn!(
                 target: LOG_TARGET, %height, "the journal has no snapshot of the certified state at this height; the next \
@@ -572,7 +572,7 @@ impl<D: Disk> ConsensusTask<D> {
     }
 
     fn send(&mut self, to: Option<ReplicaIndex>, message: Message) {
-        if self.faults.withholds(&message) {
+        if self.faults.should_drop_message(&message) {
             return;
         }
         let class = match &message {
@@ -593,7 +593,7 @@ impl<D: Disk> ConsensusTask<D> {
             | Message::Committed(_) => SendPriority::Bulk,
         };
         let now = self.now();
-        self.batches.sent(now, &message);
+        self.batches.record_sent(now, &message);
         let receivers = self.peers.iter().filter(|_| to.is_none());
         let outlines: Vec<_> =
             receivers.map(|peer| (*peer, self.batches.outline(now, *peer, &message))).collect();
@@ -627,12 +627,12 @@ impl<D: Disk> ConsensusTask<D> {
             let signed = self.core.signed_slot();
             (self.status.signed, self.status.signed_height) = (signed.view, signed.height);
         }
-        self.release();
+        self.release_pending_outputs();
         Ok(())
     }
 
     /// Releases all pending outputs in order: frames to the links, responses and events to the application.
-    fn release(&mut self) {
+    fn release_pending_outputs(&mut self) {
         for leaving in std::mem::take(&mut self.pending_outputs) {
             match leaving {
                 PendingOutput::Frame { to, frame, class } => self.transmit(to, &frame, class),
@@ -652,7 +652,7 @@ impl<D: Disk> ConsensusTask<D> {
         let mut bytes = Vec::with_capacity(borsh::object_length(frame).unwrap_or(0));
         frame.serialize(&mut bytes).expect("writing to memory does not fail");
         let frame = (to, Bytes::from(bytes), class);
-        if self.faults.link_delay.is_zero() && self.delayed_frames.due().is_none() {
+        if self.faults.link_delay.is_zero() && self.delayed_frames.next_send_time().is_none() {
             self.send_to_links(frame);
         } else {
             self.delayed_frames.push(Instant::now() + self.faults.link_delay, frame);
@@ -681,10 +681,10 @@ impl<D: Disk> ConsensusTask<D> {
     /// consensus continues while the application is slow.
     fn forward_events(&mut self) {
         while !self.backlog.is_empty()
-            && let Ok(index) = self.events.try_reserve()
+            && let Ok(permit) = self.events.try_reserve()
             && let Some(event) = self.backlog.pop()
         {
-            index.send(event);
+            permit.send(event);
         }
     }
 
@@ -710,7 +710,7 @@ impl<D: Disk> ConsensusTask<D> {
                 target: LOG_TARGET,
                 ?tellers, "another process has this replica's key; this replica has stopped signing"
             );
-            self.input(None, Input::KeyInUse);
+            self.pass_input_to_core(None, Input::KeyInUse);
         }
         self.status.key_in_use = tellers;
     }
@@ -718,7 +718,7 @@ impl<D: Disk> ConsensusTask<D> {
     /// Notifies the core and the application that a peer has reconnected, so that they resend what it may
     /// have missed.
     fn handle_reconnect(&mut self, peer: ReplicaIndex) {
-        self.input(None, Input::PeerConnected(peer));
+        self.pass_input_to_core(None, Input::PeerConnected(peer));
         self.pending_outputs.push(PendingOutput::Event(ConsensusEvent::PeerConnected(peer)));
     }
 
@@ -738,13 +738,13 @@ impl<D: Disk> ConsensusTask<D> {
         self.status.view = self.core.view();
         self.status.height = self.core.committed_height();
         self.status.pending = self.core.pending_commands();
-        self.status.fetching = self.core.fetching();
+        self.status.fetching = self.core.fetch_target_height();
         self.status.forgotten = self.core.lost_journal_view();
-        self.status.transfer = self.core.transfer();
+        self.status.transfer = self.core.transfer_progress();
         self.status.checkpoint = self.core.stable_checkpoint().map(|stable| *stable.checkpoint());
         self.status.backlog = self.backlog.len();
-        self.status.observed = self.core.observed().iter().chain(self.refused.iter()).collect();
-        self.status.not_voting = self.core.not_voting(now);
+        self.status.observed = self.core.conduct_counts().iter().chain(self.refused.iter()).collect();
+        self.status.not_voting = self.core.non_voting_peers(now);
         self.log_failed_removals();
         if *status.borrow() != self.status {
             status.send_replace(self.status.clone());

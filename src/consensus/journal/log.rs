@@ -11,7 +11,7 @@ use super::{
         JournalSegmentHeader, MAX_ENTRY_BYTES, RECORD_CHECKSUM_BYTES, RECORD_HEAD_BYTES, RecordChecksum,
         SEGMENT_BYTES, SEGMENT_HEADER_BYTES,
     },
-    recovery::{JournalOpenError, JournalRecovery, file_name, read_all},
+    recovery::{JournalOpenError, JournalRecovery, file_name, read_all_segments},
 };
 use quorate_disk::{ALIGNMENT, Disk, DiskError, Salt};
 
@@ -104,7 +104,7 @@ impl<D: Disk> Journal<D> {
         mut visit: impl FnMut(JournalEntry<'_>),
     ) -> Result<(Self, JournalRecovery), JournalOpenError> {
         let mut recovery = JournalRecovery::default();
-        let end = read_all(&disk, config.identity, &mut |entry| {
+        let end = read_all_segments(&disk, config.identity, &mut |entry| {
             recovery.entries += 1;
             visit(entry);
         })?;
@@ -195,7 +195,7 @@ impl<D: Disk> Journal<D> {
         let full = self.offset + record_bytes > self.config.segment_bytes.min(SEGMENT_BYTES);
         if full && self.offset > SEGMENT_HEADER_BYTES as u64 {
             self.sync()?;
-            self.create_segment().map_err(|error| self.fail(error))?;
+            self.create_segment().map_err(|error| self.mark_failed(error))?;
         }
         let location = EntryLocation { segment: self.segment, offset: self.offset, payload_bytes };
         let head = JournalRecordHeader {
@@ -212,7 +212,7 @@ impl<D: Disk> Journal<D> {
         };
         let seal = head.encode_before(&mut buffer[start..], &self.salt);
         buffer.extend_from_slice(&seal);
-        self.disk.append(&self.file, &buffer[start..]).map_err(|error| self.fail(error))?;
+        self.disk.append(&self.file, &buffer[start..]).map_err(|error| self.mark_failed(error))?;
         self.offset += record_bytes;
         self.sequence = head.sequence;
         self.last_checksum = seal;
@@ -229,7 +229,7 @@ impl<D: Disk> Journal<D> {
         self.ensure_not_failed()?;
         if self.durable < self.sequence {
             let synced = self.disk.sync(&self.file).and_then(|()| self.create_marker_file());
-            synced.map_err(|error| self.fail(error))?;
+            synced.map_err(|error| self.mark_failed(error))?;
             self.durable = self.sequence;
         }
         Ok(())
@@ -249,7 +249,7 @@ impl<D: Disk> Journal<D> {
     pub fn rotate(&mut self) -> Result<u64, JournalError> {
         self.sync()?;
         if self.offset > SEGMENT_HEADER_BYTES as u64 {
-            self.create_segment().map_err(|error| self.fail(error))?;
+            self.create_segment().map_err(|error| self.mark_failed(error))?;
         }
         Ok(self.segment)
     }
@@ -299,7 +299,7 @@ impl<D: Disk> Journal<D> {
     pub fn read(&self, location: EntryLocation) -> Result<(u8, Vec<u8>), JournalError> {
         self.ensure_not_failed()?;
         let file = file_name(location.segment);
-        let damaged = Self::damaged(location);
+        let damaged = Self::damaged_entry_error(location);
         let Some(salt) = self.salts.get(&location.segment) else {
             return Err(damaged);
         };
@@ -316,7 +316,7 @@ impl<D: Disk> Journal<D> {
     }
 
     /// Returns the error for a corrupt entry at `location`.
-    pub(crate) fn damaged(location: EntryLocation) -> JournalError {
+    pub(crate) fn damaged_entry_error(location: EntryLocation) -> JournalError {
         JournalError::Damaged { file: file_name(location.segment), offset: location.offset }
     }
 
@@ -356,7 +356,7 @@ impl<D: Disk> Journal<D> {
         self.failed.as_ref().map_or(Ok(()), |error| Err(JournalError::Failed(error.clone())))
     }
 
-    fn fail(&mut self, error: DiskError) -> JournalError {
+    fn mark_failed(&mut self, error: DiskError) -> JournalError {
         self.failed = Some(error.clone());
         JournalError::Failed(error)
     }

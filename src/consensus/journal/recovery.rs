@@ -138,13 +138,13 @@ pub(super) fn file_name(segment: u64) -> String {
 }
 
 /// Reads all segments in order and calls `visit` for every entry.
-pub(super) fn read_all<D: Disk>(
+pub(super) fn read_all_segments<D: Disk>(
     disk: &D,
     identity: Identity,
     visit: &mut impl FnMut(JournalEntry<'_>),
 ) -> Result<JournalEnd, JournalOpenError> {
     let mut end = JournalEnd::default();
-    let segments = segments(disk)?;
+    let segments = list_segment_numbers(disk)?;
     let (Some(first), Some(last)) = (segments.first().copied(), segments.last().copied()) else {
         return Ok(end);
     };
@@ -155,7 +155,7 @@ pub(super) fn read_all<D: Disk>(
             let damage = JournalDamage::MissingSegment { segment: expected };
             return Err(JournalOpenError::Damaged { file: file_name(expected), offset: 0, damage });
         }
-        let bytes = read_whole(disk, &file)?;
+        let bytes = read_segment_file(disk, &file)?;
         let is_last = segment == last;
         let header = match JournalSegmentHeader::decode(&bytes) {
             Ok(header) => header,
@@ -247,7 +247,7 @@ fn was_durable(bytes: &[u8], salt: &Salt, sequence: u64) -> bool {
     })
 }
 
-fn read_whole<D: Disk>(disk: &D, file: &str) -> Result<Vec<u8>, JournalOpenError> {
+fn read_segment_file<D: Disk>(disk: &D, file: &str) -> Result<Vec<u8>, JournalOpenError> {
     let bytes = disk.len(file)?;
     match usize::try_from(bytes) {
         Ok(whole) if bytes <= SEGMENT_BYTES => Ok(disk.read(file, 0, whole)?),
@@ -260,7 +260,7 @@ fn read_whole<D: Disk>(disk: &D, file: &str) -> Result<Vec<u8>, JournalOpenError
 }
 
 /// Returns the numbers of the segments in the directory, in order. Ignores all other files.
-fn segments<D: Disk>(disk: &D) -> Result<Vec<u64>, JournalOpenError> {
+fn list_segment_numbers<D: Disk>(disk: &D) -> Result<Vec<u64>, JournalOpenError> {
     let mut numbers: Vec<u64> = disk
         .list()?
         .iter()

@@ -23,9 +23,9 @@ where
     /// Commits the next block of the chain.
     pub(crate) fn commit(&mut self, block: Arc<Block>, certificate: QuorumCertificate) {
         self.pending.commit_block(block.payload());
-        self.block_size_limit.committed();
+        self.block_size_limit.record_commit();
         let committed = self.tree.commit(block, certificate);
-        self.checkpoints.committed(&committed);
+        self.checkpoints.record_commit(&committed);
         self.outputs.push_back(Output::Append(ConsensusRecord::Committed {
             height: committed.block.height(),
             block: committed.block.id(),
@@ -40,7 +40,7 @@ where
             target.get().height <= self.tree.committed_height() || self.has_arrived(target.get())
         });
         if arrived {
-            self.fetch.done();
+            self.fetch.clear_target();
             return;
         }
         if let Some((to, request)) = self.fetch.next_request(self.me, self.tree.committed_height(), now) {
@@ -61,7 +61,7 @@ where
         }
         let committed = self.tree.recent_above(request.above).map(|recent| Arc::clone(&recent.block));
         let mut chain: Vec<Arc<Block>> = committed.collect();
-        match self.tree.path(request.target) {
+        match self.tree.path_from_tip(request.target) {
             Some(path) => chain.extend(path),
             // An unknown target may be above the local committed height, so the committed blocks up to it are
             // still useful.

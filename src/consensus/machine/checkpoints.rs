@@ -35,7 +35,7 @@ where
         let genesis = StableCheckpoint::genesis(&self.committee);
         let genesis = genesis.filter(|genesis| genesis.get().checkpoint().state == snapshot.id());
         if let Some(genesis) = genesis.filter(|_| self.checkpoints.stable().is_none()) {
-            self.install(genesis, snapshot);
+            self.install_checkpoint(genesis, snapshot);
         }
     }
 
@@ -68,7 +68,7 @@ where
         {
             self.outputs.push_back(Output::Persist(ConsensusRecord::CheckpointVote(vote.clone())));
             self.outputs.push_back(Output::Broadcast(Message::CheckpointVote(vote.clone())));
-            self.checkpoints.count(Verified::new_unchecked(vote));
+            self.checkpoints.count_vote(Verified::new_unchecked(vote));
         }
         self.resolve_checkpoints();
     }
@@ -105,17 +105,17 @@ where
         if vote.voter == from && self.checkpoints.lacks_stable(from, vote.checkpoint.height) {
             self.send_stable_checkpoint(now, from);
         }
-        if !self.checkpoints.wants(&vote) {
+        if !self.checkpoints.is_new_vote(&vote) {
             return Ok(());
         }
         let vote = vote.verify(&self.committee)?;
-        match self.checkpoints.count(vote.clone()) {
+        match self.checkpoints.count_vote(vote.clone()) {
             TallyOutcome::Added | TallyOutcome::Duplicate => {}
             TallyOutcome::Contradiction => {
                 let first = self.checkpoints.vote_of(vote.get().voter, vote.get().checkpoint.height);
                 let evidence =
                     // CONS-Y1
-                    first.and_then(|first| self.equivocation_detector.second_checkpoint(first, vote.get()));
+                    first.and_then(|first| self.equivocation_detector.conflicting_checkpoint_evidence(first, vote.get()));
                 self.outputs.extend(evidence.map(|evidence| Output::Evidence(Box::new(evidence))));
                 return Err(InputRejection::SecondCheckpoint);
             }
@@ -149,7 +149,7 @@ where
 
     /// Handles a peer's response that the requested blocks or chunks were deleted (rule CONS-K4). The
     /// response must match the last request sent to that peer.
-    pub(super) fn handle_gone(
+    pub(super) fn handle_pruned_response(
         &mut self,
         from: ReplicaIndex,
         gone: GoneResponse,
@@ -158,7 +158,7 @@ where
         let height = checkpoint.height();
         match asked {
             CatchUpRequest::Blocks(request) => {
-                if !self.fetch.awaits(from, &request) || !self.fetch.answered(from) {
+                if !self.fetch.is_awaiting_response(from, &request) || !self.fetch.record_response(from) {
                     return Err(InputRejection::Unsolicited);
                 }
                 if height > self.tree.committed_height() {
@@ -169,7 +169,7 @@ where
                 }
             }
             CatchUpRequest::Chunks(request) => {
-                if !self.transfer.answered(from, &request) {
+                if !self.transfer.record_response_without_chunks(from, &request) {
                     return Err(InputRejection::Unsolicited);
                 }
                 if height > request.height {
@@ -210,14 +210,14 @@ where
             ChunkResponseOutcome::Unsolicited => return Err(InputRejection::Unsolicited),
             ChunkResponseOutcome::False => return Err(InputRejection::FalseChunk),
         }
-        if let Some((checkpoint, snapshot)) = self.transfer.finished() {
-            self.install(checkpoint, snapshot);
+        if let Some((checkpoint, snapshot)) = self.transfer.take_completed_snapshot() {
+            self.install_checkpoint(checkpoint, snapshot);
         }
         Ok(())
     }
 
     /// Restarts the block tree and the application from a certified checkpoint (rule CONS-K4).
-    fn install(&mut self, checkpoint: Verified<StableCheckpoint>, snapshot: StateSnapshot) {
+    fn install_checkpoint(&mut self, checkpoint: Verified<StableCheckpoint>, snapshot: StateSnapshot) {
         let StableCheckpoint { certificate, qc } = checkpoint.get().clone();
         let Checkpoint { height, view, block, .. } = certificate.checkpoint;
         if height > self.tree.committed_height() {
@@ -243,14 +243,17 @@ where
 
     /// Returns the safety state and uncommitted blocks to store in a checkpoint record (rule CONS-K3).
     fn state_for_checkpoint_record(&self) -> Box<SavedConsensusState> {
-        Box::new(SavedConsensusState { safety: self.restate(), uncommitted: self.tree.uncommitted() })
+        Box::new(SavedConsensusState {
+            safety: self.restate(),
+            uncommitted: self.tree.uncommitted_by_height(),
+        })
     }
 
     /// Compares certified checkpoints with the local state, and outputs each one as stable or diverged (rule
     /// CONS-K2).
     fn resolve_checkpoints(&mut self) {
         let older = self.checkpoints.stable().map(|stable| stable.get().height());
-        while let Some(settled) = self.checkpoints.settle() {
+        while let Some(settled) = self.checkpoints.compare_next_certificate() {
             if let (CheckpointOutcome::Stable(..), Some(older)) = (&settled, older) {
                 self.tree.forget_through(older);
             }

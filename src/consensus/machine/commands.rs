@@ -40,7 +40,10 @@ where
 
     pub(super) fn handle_submissions(&mut self, commands: Vec<Command>) -> Result<(), InputRejection> {
         let BatchAdmission { new, is_full, .. } = self.pending.insert_batch(self.me, commands);
-        self.pending.newest(self.me, new).into_iter().for_each(|command| self.broadcast_command(command));
+        self.pending
+            .newest_commands(self.me, new)
+            .into_iter()
+            .for_each(|command| self.broadcast_command(command));
         if is_full { Err(InputRejection::PendingFull) } else { Ok(()) }
     }
 
@@ -91,7 +94,7 @@ where
 impl<P> Machine<P> {
     /// Rebroadcasts the oldest pending commands, because a peer that missed them may be idle.
     pub(crate) fn rebroadcast_oldest_commands(&mut self) {
-        let commands = self.pending.oldest(None);
+        let commands = self.pending.oldest_commands_to_gossip(None);
         if !commands.is_empty() {
             self.batch_bytes_left = 0;
             self.outputs.push_back(Output::Broadcast(Message::Commands(commands)));
@@ -99,7 +102,7 @@ impl<P> Machine<P> {
     }
 
     /// Selects the commands for a block that extends `path`.
-    pub(crate) fn payload_after(&mut self, path: &[Arc<Block>]) -> Payload {
+    pub(crate) fn select_payload_after(&mut self, path: &[Arc<Block>]) -> Payload {
         let earlier: Vec<_> = path.iter().map(|block| block.payload()).collect();
         self.pending.next_payload(&earlier, self.block_size_limit.bytes())
     }

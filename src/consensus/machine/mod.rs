@@ -178,7 +178,7 @@ impl<P> Machine<P> {
         let Config { committee, me, key, times, checkpoint_interval } = config;
         let size = committee.size();
         Self {
-            pending: Mempool::new(HashKey::of(&key)),
+            pending: Mempool::new(HashKey::from_secret_key(&key)),
             batch_bytes_left: 0,
             signer: ConsensusSigner::new(Arc::clone(&committee), me, key),
             tree: BlockTree::new(&committee),
@@ -235,7 +235,7 @@ impl<P> Machine<P> {
         self.fetch.target().map(|target| target.get().height)
     }
 
-    pub(crate) fn transfer(&self) -> Option<TransferProgress> {
+    pub(crate) fn transfer_progress(&self) -> Option<TransferProgress> {
         self.transfer.progress()
     }
 
@@ -244,7 +244,7 @@ impl<P> Machine<P> {
     }
 
     pub(crate) const fn installed_height(&self) -> Height {
-        self.checkpoints.installed()
+        self.checkpoints.installed_height()
     }
 
     /// Records that a message which this replica signed in `view` is missing from its journal. This disables
@@ -298,7 +298,7 @@ where
         let voted = VOTE_KINDS.map(|kind| self.signer.last_signed_slot(kind));
         let result = match input {
             Input::Message { from, message } => {
-                let received = ObservedMessage::of(from, &message);
+                let received = ObservedMessage::from_message(from, &message);
                 let result = self.handle_message(now, from, message);
                 self.observer.record_message((now, self.usual_timer()), from, received, result.err());
                 result
@@ -309,7 +309,7 @@ where
             Input::QueueAll(commands) => return self.handle_submissions(commands),
             Input::Seal => Ok(()),
             Input::PeerConnected(peer) => {
-                self.observer.attendance.reconnected(peer);
+                self.observer.attendance.record_reconnect(peer);
                 self.redeliver_to(peer);
                 Ok(())
             }
@@ -380,7 +380,7 @@ where
             }
             Message::CheckpointVote(vote) => self.handle_checkpoint_vote(now, from, vote),
             Message::Checkpoint(checkpoint) => self.handle_checkpoint(checkpoint),
-            Message::Gone(gone) => self.handle_gone(from, gone),
+            Message::Gone(gone) => self.handle_pruned_response(from, gone),
             Message::ChunkRequest(request) => {
                 self.answer_chunk_request(now, from, request);
                 Ok(())
@@ -409,7 +409,7 @@ where
         BufferUsage {
             votes,
             timeouts,
-            uncommitted_blocks: self.tree.uncommitted_blocks(),
+            uncommitted_blocks: self.tree.uncommitted_block_count(),
             committed_blocks: self.tree.recent_above(Height::ZERO).count(),
             commands_of_one: self.pending.longest_queue_len(),
             answers_noted: self.rate_limiter.peers(),
@@ -423,7 +423,7 @@ where
         let mut messages = self.own_statements();
         messages.extend(self.checkpoints.stable().map(|stable| Message::Checkpoint(stable.get().clone())));
         messages.extend(self.signer.checkpoint_votes().cloned().map(Message::CheckpointVote));
-        let commands = self.pending.oldest(Some(self.me));
+        let commands = self.pending.oldest_commands_to_gossip(Some(self.me));
         if !commands.is_empty() {
             messages.push(Message::Commands(commands));
         }

@@ -77,7 +77,7 @@ where
         }
         self.recover_certificate(&Verified::new_unchecked(checkpoint.qc.clone()));
         self.checkpoints.set_stable(Verified::new_unchecked(checkpoint));
-        self.blocks_to_rewrite = self.tree.uncommitted().iter().map(|block| block.id()).collect();
+        self.blocks_to_rewrite = self.tree.uncommitted_by_height().iter().map(|block| block.id()).collect();
         for (block, certificate) in blocks {
             if block.height() <= self.tree.committed_height() {
                 continue;
@@ -110,14 +110,14 @@ where
         certificate: QuorumCertificate,
     ) -> Result<CommittedBlock, RecoveryError> {
         let block = Arc::clone(self.tree.get(id).ok_or(RecoveryError::MissingBlock(id))?);
-        let is_next = self.tree.path(id).is_some_and(|path| path.len() == 1);
+        let is_next = self.tree.path_from_tip(id).is_some_and(|path| path.len() == 1);
         if !is_next || certificate.block != id {
             return Err(RecoveryError::OutOfOrder(id));
         }
         self.pending.commit_block(block.payload());
         self.recover_certificate(&Verified::new_unchecked(certificate.clone()));
         let committed = self.tree.commit(block, certificate);
-        self.checkpoints.committed(&committed);
+        self.checkpoints.record_commit(&committed);
         self.tip_moved();
         self.tree.prune(self.high_qc().get().block);
         Ok(committed)
@@ -126,7 +126,8 @@ where
     /// Resumes from the end of the journal, and queues this replica's messages from that view for resending.
     pub(crate) fn finish_recovery(&mut self) {
         let unrestated = std::mem::take(&mut self.blocks_to_rewrite);
-        let unstored = self.tree.uncommitted().into_iter().filter(|block| unrestated.contains(&block.id()));
+        let unstored =
+            self.tree.uncommitted_by_height().into_iter().filter(|block| unrestated.contains(&block.id()));
         self.outputs.extend(unstored.map(|block| Output::Persist(ConsensusRecord::Block(block))));
         if let Some(genesis) = StableCheckpoint::genesis(&self.committee)
             && self.checkpoints.stable().is_none()
@@ -138,8 +139,8 @@ where
         }
         let messages = self.resume();
         for vote in self.signer.checkpoint_votes().cloned().collect::<Vec<_>>() {
-            if self.checkpoints.wants(&vote) {
-                self.checkpoints.count(Verified::new_unchecked(vote));
+            if self.checkpoints.is_new_vote(&vote) {
+                self.checkpoints.count_vote(Verified::new_unchecked(vote));
             }
         }
         // Send the lowest height first, so that a vote that was unsent at the crash does not follow a higher

@@ -58,7 +58,7 @@ impl BlockSizeLimit {
     }
 
     /// Halves the block size limit after a view with the longest timeout ended without a certificate.
-    pub(crate) fn view_failed(&mut self) {
+    pub(crate) fn record_view_failure(&mut self) {
         if !self.is_failing {
             (self.is_failing, self.failed_bytes, self.cooldown_left) =
                 (true, self.bytes.max(NO_COOLDOWN_BYTES), self.next_cooldown);
@@ -69,7 +69,7 @@ impl BlockSizeLimit {
 
     /// Raises the block size limit after a commit. During the cooldown after a view failure, the limit stays
     /// below the size that failed.
-    pub(crate) fn committed(&mut self) {
+    pub(crate) fn record_commit(&mut self) {
         self.is_failing = false;
         self.cooldown_left = self.cooldown_left.saturating_sub(1);
         let grown = (self.bytes + MIN_BLOCK_SIZE_LIMIT).min(MAX_BLOCK_BYTES);
@@ -92,11 +92,11 @@ mod tests {
         let mut capacity = BlockSizeLimit::at_maximum();
         for outage in [1, 2, 1_000] {
             for failed in 1..=outage {
-                capacity.view_failed();
+                capacity.record_view_failure();
                 assert_eq!(capacity.bytes(), (MAX_BLOCK_BYTES >> failed.min(60)).max(MIN_BLOCK_SIZE_LIMIT));
             }
             let commits = (1..).find(|_| {
-                capacity.committed();
+                capacity.record_commit();
                 capacity.bytes() == MAX_BLOCK_BYTES
             });
             let whole = MAX_BLOCK_BYTES / MIN_BLOCK_SIZE_LIMIT;
@@ -108,12 +108,12 @@ mod tests {
     }
 
     #[test]
-    fn a_fair_share_is_never_more_than_a_leader_with_the_smallest_blocks_gives() {
+    fn the_fair_share_never_exceeds_what_a_leader_with_the_smallest_blocks_can_include() {
         let (mut leader, restarted) = (BlockSizeLimit::at_maximum(), BlockSizeLimit::at_maximum());
-        (0..20).for_each(|_| leader.view_failed());
+        (0..20).for_each(|_| leader.record_view_failure());
         for commits in 0..100 {
             assert!(restarted.fair_share(4, Some(commits)) <= leader.bytes() as u64 / 8, "after {commits}");
-            leader.committed();
+            leader.record_commit();
         }
         assert_eq!(restarted.fair_share(4, Some(100)), restarted.fair_share(4, None));
     }
@@ -129,10 +129,10 @@ mod tests {
             if capacity.bytes() >= too_large {
                 tried.push(commit);
                 while capacity.bytes() >= too_large {
-                    capacity.view_failed();
+                    capacity.record_view_failure();
                 }
             }
-            capacity.committed();
+            capacity.record_commit();
         }
         assert!(tried.len() < 20, "{tried:?}");
         let last = tried
@@ -152,12 +152,12 @@ mod tests {
     fn failures_unrelated_to_size_do_not_keep_shrinking_the_limit() {
         let mut capacity = BlockSizeLimit::at_maximum();
         for round in 0..10_000 {
-            capacity.view_failed();
-            (0..9).for_each(|_| capacity.committed());
+            capacity.record_view_failure();
+            (0..9).for_each(|_| capacity.record_commit());
             assert!(capacity.bytes() >= 18 * MIN_BLOCK_SIZE_LIMIT, "{} in round {round}", capacity.bytes());
         }
         let commits = (1..).find(|_| {
-            capacity.committed();
+            capacity.record_commit();
             capacity.bytes() == MAX_BLOCK_BYTES
         });
         assert!(commits <= Some(MAX_COOLDOWN_COMMITS + 100), "{commits:?}");

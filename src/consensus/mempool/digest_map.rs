@@ -14,7 +14,7 @@ use quorate_types::{Digest, SecretKey};
 pub(crate) struct HashKey([u64; 2]);
 
 impl HashKey {
-    pub(crate) fn of(key: &SecretKey) -> Self {
+    pub(crate) fn from_secret_key(key: &SecretKey) -> Self {
         Self(Digest::of_value(&("quorate hash tables", key.to_seed())).first_words())
     }
 
@@ -29,7 +29,7 @@ impl HashKey {
 #[cfg(test)]
 impl Default for HashKey {
     fn default() -> Self {
-        Self::of(&SecretKey::from_seed(&[1; 32]))
+        Self::from_secret_key(&SecretKey::from_seed(&[1; 32]))
     }
 }
 

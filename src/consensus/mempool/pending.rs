@@ -16,7 +16,7 @@ use super::{
 use crate::{
     chain::{
         block::Payload,
-        command::{Command, compact, held_bytes, weight},
+        command::{Command, compact, held_bytes, page_memory_bytes},
     },
     limits::{
         MAX_BLOCK_BYTES, MAX_BLOCK_COMMANDS, MAX_GOSSIP_BYTES, MAX_GOSSIP_COMMANDS, MAX_ORDINARY_BYTES,
@@ -147,10 +147,10 @@ impl Mempool {
 
     /// Returns two sizes in bytes: that of the pending commands including their overhead, and that of the
     /// shared buffers that they keep alive.
-    pub(crate) fn memory(&self) -> (usize, usize) {
+    pub(crate) fn memory_usage(&self) -> (usize, usize) {
         let entries = || self.queues.values().flat_map(|queue| &queue.entries);
         (
-            weight(entries().map(|entry| entry.bytes).sum(), self.len()),
+            page_memory_bytes(entries().map(|entry| entry.bytes).sum(), self.len()),
             held_bytes(entries().map(|entry| &entry.command)),
         )
     }
@@ -166,20 +166,20 @@ impl Mempool {
     }
 
     /// Returns each submitter's oldest pending command.
-    pub(crate) fn oldest_of_each(&self) -> impl Iterator<Item = (ReplicaIndex, Digest)> {
+    pub(crate) fn oldest_command_per_submitter(&self) -> impl Iterator<Item = (ReplicaIndex, Digest)> {
         self.queues
             .iter()
             .filter_map(|(submitter, queue)| Some((*submitter, queue.entries.front()?.command.digest())))
     }
 
     /// Returns the arrival sequence number of each submitter's newest pending command.
-    pub(crate) fn newest_of_each(&self) -> impl Iterator<Item = (ReplicaIndex, Ticket)> {
+    pub(crate) fn newest_ticket_per_submitter(&self) -> impl Iterator<Item = (ReplicaIndex, Ticket)> {
         self.queues.iter().filter_map(|(submitter, queue)| Some((*submitter, queue.entries.back()?.ticket)))
     }
 
     /// Returns the total size of a submitter's pending commands up to arrival sequence number `through`. Each
     /// command counts as at least [`MIN_CHARGED_BYTES`].
-    pub(crate) fn weight_through(&self, submitter: ReplicaIndex, through: Ticket) -> u64 {
+    pub(crate) fn charged_bytes_through(&self, submitter: ReplicaIndex, through: Ticket) -> u64 {
         let entries = self.queues.get(&submitter).into_iter().flat_map(|queue| &queue.entries);
         entries
             .take_while(|entry| entry.ticket <= through)
@@ -230,7 +230,7 @@ impl Mempool {
             }
         }
         if (1..count).contains(&admissions.new) {
-            let mut new = self.newest(submitter, admissions.new);
+            let mut new = self.newest_commands(submitter, admissions.new);
             compact(&mut new);
             let entries = self.queues.entry(submitter).or_default().entries.iter_mut();
             entries.rev().zip(new.into_iter().rev()).for_each(|(entry, command)| entry.command = command);
@@ -239,14 +239,14 @@ impl Mempool {
     }
 
     /// Returns a submitter's newest `count` pending commands, oldest first.
-    pub(crate) fn newest(&self, submitter: ReplicaIndex, count: usize) -> Vec<Command> {
+    pub(crate) fn newest_commands(&self, submitter: ReplicaIndex, count: usize) -> Vec<Command> {
         let Some(SubmitterQueue { entries, .. }) = self.queues.get(&submitter) else { return Vec::new() };
         entries.range(entries.len().saturating_sub(count)..).map(|entry| entry.command.clone()).collect()
     }
 
     /// Queues the block's commands that are not yet pending, with the proposer as their submitter.
     pub(crate) fn insert_block(&mut self, proposer: ReplicaIndex, payload: &Payload) {
-        let absent = self.positions(payload).filter(|(_, index)| index.is_none());
+        let absent = self.find_queue_positions(payload).filter(|(_, index)| index.is_none());
         let mut absent = Vec::from_iter(absent.map(|(command, _)| command.clone()));
         compact(&mut absent);
         for command in absent {
@@ -264,13 +264,16 @@ impl Mempool {
     /// Finds a pending command. Blocks usually list commands in queue order, so checking the `likely`
     /// position first avoids a table lookup.
     fn find(&self, command: &Command, likely: Option<QueuePosition>) -> Option<QueuePosition> {
-        let is_there = |index: &QueuePosition| {
-            self.queues[&index.submitter].entries.get(index.index).is_some_and(|it| it.command == *command)
+        let is_there = |position: &QueuePosition| {
+            self.queues[&position.submitter]
+                .entries
+                .get(position.index)
+                .is_some_and(|it| it.command == *command)
         };
         likely.filter(is_there).or_else(|| self.position_of(self.recent.ticket(&command.digest())?))
     }
 
-    fn positions<'a>(
+    fn find_queue_positions<'a>(
         &'a self,
         payload: &'a Payload,
     ) -> impl Iterator<Item = (&'a Command, Option<QueuePosition>)> {
@@ -288,11 +291,11 @@ impl Mempool {
     /// have reported it.
     pub(crate) fn record_commit_report(&mut self, digest: Digest, by: ReplicaIndex, enough: usize) {
         let Some(ticket) = self.recent.ticket(&digest) else { return };
-        let Some(index) = self.position_of(ticket) else { return };
+        let Some(position) = self.position_of(ticket) else { return };
         let reporters = self.commit_reports.entry(ticket).or_default();
         reporters.insert(by);
         if reporters.len() >= enough {
-            self.remove(index);
+            self.remove(position);
             self.count_committed(0, 1);
         }
     }
@@ -319,7 +322,7 @@ impl Mempool {
         let waiting = &mut usage[entry.class as usize];
         *waiting = QuotaUsage { commands: waiting.commands - 1, bytes: waiting.bytes - entry.bytes };
         self.commit_reports.remove(&entry.ticket);
-        self.released += weight(entry.bytes, 1);
+        self.released += page_memory_bytes(entry.bytes, 1);
     }
 
     fn count_committed(&mut self, blocks: u64, commands: usize) {
@@ -332,15 +335,21 @@ impl Mempool {
             }
         }
         let waiting = self.queues.values().flat_map(|queue| &queue.entries);
-        self.recent.count(blocks, commands, waiting.map(|entry| (entry.command.digest(), entry.ticket)));
+        self.recent.record_commits(
+            blocks,
+            commands,
+            waiting.map(|entry| (entry.command.digest(), entry.ticket)),
+        );
     }
 
     /// Selects up to `capacity` bytes of commands for the next block. Submitters take turns, oldest command
     /// first. Skips commands that are in the `earlier` blocks or are larger than `capacity`.
     pub(crate) fn next_payload(&mut self, earlier: &[&Payload], capacity: usize) -> Payload {
         let first = next_turn(&mut self.turn);
-        let indices =
-            earlier.iter().flat_map(|payload| self.positions(payload)).filter_map(|(_, index)| index);
+        let indices = earlier
+            .iter()
+            .flat_map(|payload| self.find_queue_positions(payload))
+            .filter_map(|(_, index)| index);
         let mut ordered: Vec<_> =
             indices.map(|index| self.queues[&index.submitter].entries[index.index].ticket).collect();
         ordered.sort();
@@ -377,7 +386,7 @@ impl Mempool {
 
     /// Returns the oldest pending commands of one submitter, or of all submitters in turn, to gossip to a
     /// peer that may lack them.
-    pub(crate) fn oldest(&mut self, submitter: Option<ReplicaIndex>) -> Vec<Command> {
+    pub(crate) fn oldest_commands_to_gossip(&mut self, submitter: Option<ReplicaIndex>) -> Vec<Command> {
         let first = next_turn(&mut self.gossip_turn);
         let mut bytes = 0;
         self.select_fairly(submitter, first, MAX_GOSSIP_COMMANDS, |entry| {
@@ -517,7 +526,7 @@ mod tests {
     }
 
     /// Counts the commands from each of four submitters.
-    fn by_submitter(commands: &[Command]) -> [usize; 4] {
+    fn count_by_submitter(commands: &[Command]) -> [usize; 4] {
         let of =
             |submitter: u8| commands.iter().filter(|command| command.head()[0] == b'0' + submitter).count();
         [0, 1, 2, 3].map(of)
@@ -528,9 +537,12 @@ mod tests {
         let mut pending = Mempool::new(HashKey::default());
         submit(&mut pending, 0, 2 * MAX_GOSSIP_COMMANDS, 0);
         submit(&mut pending, 3, 5, 0);
-        let all = pending.oldest(None);
-        assert_eq!(by_submitter(&all), [MAX_GOSSIP_COMMANDS - 5, 0, 0, 5]);
-        assert_eq!(by_submitter(&pending.oldest(Some(ReplicaIndex::new(3)))), [0, 0, 0, 5]);
+        let all = pending.oldest_commands_to_gossip(None);
+        assert_eq!(count_by_submitter(&all), [MAX_GOSSIP_COMMANDS - 5, 0, 0, 5]);
+        assert_eq!(
+            count_by_submitter(&pending.oldest_commands_to_gossip(Some(ReplicaIndex::new(3)))),
+            [0, 0, 0, 5]
+        );
 
         // A submitter whose commands each fill a whole message must still let the others through in some
         // rounds.
@@ -538,7 +550,8 @@ mod tests {
         submit(&mut pending, 0, 3, MAX_GOSSIP_BYTES);
         submit(&mut pending, 1, 20, 1_000);
         submit(&mut pending, 2, 20, 1_000);
-        let turns: Vec<_> = (0..3).map(|_| by_submitter(&pending.oldest(None))).collect();
+        let turns: Vec<_> =
+            (0..3).map(|_| count_by_submitter(&pending.oldest_commands_to_gossip(None))).collect();
         assert_eq!(turns, [[1, 0, 0, 0], [0, 20, 20, 0], [0, 20, 20, 0]]);
     }
 
@@ -552,7 +565,7 @@ mod tests {
         let mut earlier = Vec::new();
         for block in 0..4 {
             let payload = pending.next_payload(&Vec::from_iter(&earlier), MAX_BLOCK_BYTES);
-            let [large, others @ ..] = by_submitter(payload.commands());
+            let [large, others @ ..] = count_by_submitter(payload.commands());
             assert!(large >= 1, "block {block}");
             if block == 0 {
                 assert_eq!(others, [200; 3], "the first block has all small commands and one large command");
@@ -572,8 +585,8 @@ mod tests {
         submit(&mut pending, 0, 100, 20_000);
         submit(&mut pending, 1, 200, 2_000);
         let payload = pending.next_payload(&[], 402_000);
-        assert_eq!(by_submitter(payload.commands()), [10, 100, 0, 0]);
-        assert_eq!(by_submitter(&payload.commands()[..10]), [10, 0, 0, 0]);
+        assert_eq!(count_by_submitter(payload.commands()), [10, 100, 0, 0]);
+        assert_eq!(count_by_submitter(&payload.commands()[..10]), [10, 0, 0, 0]);
     }
 
     #[test]
@@ -584,7 +597,7 @@ mod tests {
         assert_eq!(pending.insert(ReplicaIndex::new(0), CommandClass::Own, after), MempoolAdmission::Waits);
         submit(&mut pending, 1, 5, 1_000);
         let small = pending.next_payload(&[], MIN_BLOCK_SIZE_LIMIT);
-        assert_eq!(by_submitter(small.commands()), [1, 5, 0, 0]);
+        assert_eq!(count_by_submitter(small.commands()), [1, 5, 0, 0]);
         assert_eq!(pending.next_payload(&[&small], MAX_BLOCK_BYTES).commands().len(), 1);
     }
 
@@ -603,7 +616,7 @@ mod tests {
     fn a_block_removes_exactly_its_commands_in_any_order() {
         let mut pending = Mempool::new(HashKey::default());
         (0..2).for_each(|submitter| submit(&mut pending, submitter, 6, 1));
-        let all = pending.oldest(None);
+        let all = pending.oldest_commands_to_gossip(None);
         let block =
             |indices: &[usize]| Payload::new(indices.iter().map(|index| all[*index].clone()).collect());
         let (first, second) = (block(&[2, 3, 1, 6, 7, 7]), block(&[11, 5]));
@@ -612,7 +625,7 @@ mod tests {
         assert_eq!(pending.next_payload(&[&second, &first], MAX_BLOCK_BYTES), block(&[0, 4, 8, 9, 10]));
         pending.commit_block(&first);
         pending.insert_block(ME, &first);
-        assert_eq!(pending.oldest(Some(ME)), block(&[0, 4, 5]).commands());
+        assert_eq!(pending.oldest_commands_to_gossip(Some(ME)), block(&[0, 4, 5]).commands());
         assert_eq!(pending.len(), 7);
     }
 
@@ -628,7 +641,7 @@ mod tests {
         let committed = vec![old.digest(), unseen.digest()];
         let admissions = pending.insert_batch(ME, vec![new.clone(), old, new.clone(), unseen]);
         assert_eq!(admissions, BatchAdmission { new: 1, committed, is_full: false });
-        assert_eq!(pending.oldest(None), [new]);
+        assert_eq!(pending.oldest_commands_to_gossip(None), [new]);
     }
 
     #[test]
@@ -636,10 +649,10 @@ mod tests {
         let mut pending = Mempool::new(HashKey::default());
         submit(&mut pending, 0, MAX_PENDING_COMMANDS - 1, 0);
         let batch =
-            Command::many(&[("taken", vec![1]), ("refused", vec![2; 100_000])]).expect("small enough");
+            Command::new_batch(&[("taken", vec![1]), ("refused", vec![2; 100_000])]).expect("small enough");
         let admissions = pending.insert_batch(ME, batch.clone());
         assert_eq!((admissions.new, admissions.is_full), (1, true));
-        let kept = pending.newest(ME, 1).remove(0);
+        let kept = pending.newest_commands(ME, 1).remove(0);
         assert!(kept == batch[0] && !std::ptr::eq(kept.body(), batch[0].body()));
     }
 
@@ -656,14 +669,15 @@ mod tests {
         let (mut pending, submitter) = (Mempool::new(HashKey::default()), ReplicaIndex::new(1));
         let mut first = None;
         for number in 0..5_u8 {
-            let batch = Command::many(&[([number], Vec::new()), ([number], vec![7; 2_000_000])])
+            let batch = Command::new_batch(&[([number], Vec::new()), ([number], vec![7; 2_000_000])])
                 .expect("below the limit");
             // Keep the batch alive here, so that a copy cannot reuse its address.
             first.get_or_insert_with(|| batch[0].clone());
             pending.insert_batch(submitter, batch.clone());
             pending.commit_block(&Payload::new(batch[1..].to_vec()));
         }
-        let (waiting, first) = (pending.newest(submitter, 5).remove(0), first.expect("there were batches"));
+        let (waiting, first) =
+            (pending.newest_commands(submitter, 5).remove(0), first.expect("there were batches"));
         assert_eq!(waiting, first);
         assert_ne!(waiting.head().as_ptr(), first.head().as_ptr());
     }

@@ -46,7 +46,7 @@ impl RecentCommands {
 
     /// Counts committed blocks and commands. If this ends a generation, the commands in `waiting` are carried
     /// into the next one.
-    pub(crate) fn count(
+    pub(crate) fn record_commits(
         &mut self,
         blocks: u64,
         commands: usize,
@@ -74,7 +74,7 @@ mod tests {
         let waits = (Digest::ZERO, remembered.insert(Digest::ZERO));
         for block in 0..3 * REMEMBERED_BLOCKS {
             remembered.insert(Digest::of_value(&block));
-            remembered.count(1, 1, [waits].into_iter());
+            remembered.record_commits(1, 1, [waits].into_iter());
             let has = |block: u64| remembered.ticket(&Digest::of_value(&block)).is_some();
             assert!(has((block + 1).saturating_sub(REMEMBERED_BLOCKS)));
             assert!(!(block + 1).checked_sub(2 * REMEMBERED_BLOCKS).is_some_and(has));
@@ -88,7 +88,7 @@ mod tests {
         let digest = |number: usize| Digest::of_value(&(number as u64));
         for number in 0..2 * REMEMBERED_COMMANDS {
             remembered.insert(digest(number));
-            remembered.count(0, 1, std::iter::empty());
+            remembered.record_commits(0, 1, std::iter::empty());
         }
         assert_eq!(remembered.ticket(&digest(REMEMBERED_COMMANDS - 1)), None);
         assert!(remembered.ticket(&digest(REMEMBERED_COMMANDS)).is_some());

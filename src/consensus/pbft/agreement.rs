@@ -148,7 +148,10 @@ impl Agreement for Machine<Pbft> {
     fn handle_timer(&mut self, now: Millis) {
         let view = self.protocol.target_view();
         let fairness = &self.protocol.fairness;
-        let oldest = self.pending.oldest_of_each().filter(|(submitter, _)| !fairness.is_queued(*submitter));
+        let oldest = self
+            .pending
+            .oldest_command_per_submitter()
+            .filter(|(submitter, _)| !fairness.is_queued_behind_own_commands(*submitter));
         if let Some(look) = self.protocol.timers.check_progress(now, view, oldest) {
             if look.is_stuck {
                 self.resend_messages();
@@ -233,7 +236,7 @@ impl Agreement for Machine<Pbft> {
         let verified = qc.clone().verify(&self.committee)?;
         self.detect_lost_journal_in_qc(StatementKind::Commit, verified.get());
         self.record_statements(
-            SlotStatement::votes(StatementKind::Commit, verified.get()),
+            SlotStatement::from_quorum_certificate(StatementKind::Commit, verified.get()),
             SignatureVerified::Yes,
         );
         Ok(verified)
@@ -276,11 +279,11 @@ impl Agreement for Machine<Pbft> {
         let next = Slot { view: pbft.view, height: committed.next() };
         pbft.prepares.prune_before(next);
         pbft.commits.prune_before(next);
-        self.equivocation_detector.enter(next);
+        self.equivocation_detector.prune_distant_slots(next);
     }
 
     fn go_on(&mut self) {
-        self.fetch.done();
+        self.fetch.clear_target();
         self.commit_decided();
     }
 

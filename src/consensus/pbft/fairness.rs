@@ -60,8 +60,8 @@ impl FairnessMonitor {
         now: Millis,
     ) -> Option<Millis> {
         let before = std::mem::take(&mut self.watches);
-        for (submitter, newest) in pending.newest_of_each() {
-            let waiting = |through| pending.weight_through(submitter, through);
+        for (submitter, newest) in pending.newest_ticket_per_submitter() {
+            let waiting = |through| pending.charged_bytes_through(submitter, through);
             let fresh = |through| BacklogWatch {
                 through,
                 height,
@@ -75,7 +75,7 @@ impl FairnessMonitor {
                     let blocks = height.number().saturating_sub(watch.height.number()).max(1);
                     watch.forwarded.take_if(|forwarded| waiting(forwarded.through) == 0);
                     if let Some(ForwardedCommands { behind, due_since, .. }) = &mut watch.forwarded
-                        && behind.is_none_or(|behind| pending.weight_through(me, behind) == 0)
+                        && behind.is_none_or(|behind| pending.charged_bytes_through(me, behind) == 0)
                     {
                         due_since.get_or_insert(now);
                     }
@@ -109,14 +109,14 @@ impl FairnessMonitor {
 
     /// Returns whether a submitter's forwarded commands still wait behind this replica's own, as they do at
     /// an honest primary.
-    pub(super) fn is_queued(&self, submitter: ReplicaIndex) -> bool {
+    pub(super) fn is_queued_behind_own_commands(&self, submitter: ReplicaIndex) -> bool {
         let forwarded = self.watches.get(&submitter).and_then(|watch| watch.forwarded);
         forwarded.is_some_and(|forwarded| forwarded.behind.is_some() && forwarded.due_since.is_none())
     }
 
     /// Records that a submitter's commands up to sequence number `through` were forwarded to the primary.
     /// `behind` is this replica's own newest command, which the primary will order first.
-    pub(super) fn note_forwarded(
+    pub(super) fn record_forwarded(
         &mut self,
         submitter: ReplicaIndex,
         through: Ticket,
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backlog_counts_against_the_primary_only_without_a_fair_share_of_the_watched_commands() {
+    fn the_primary_is_blamed_for_a_backlog_only_if_the_backlog_gets_less_than_a_fair_share() {
         let (mut fairness, mut pending) = (FairnessMonitor::default(), Mempool::new(HashKey::default()));
         let backlog = submit(&mut pending, OTHER, 0..50);
         for (height, block) in (0..).zip(backlog.chunks(2).take(10)) {
@@ -175,23 +175,23 @@ mod tests {
     }
 
     #[test]
-    fn the_wait_of_forwarded_commands_starts_when_the_forwarders_own_are_committed() {
+    fn the_timer_for_forwarded_commands_starts_when_the_forwarders_own_commands_commit() {
         let (mut fairness, mut pending) = (FairnessMonitor::default(), Mempool::new(HashKey::default()));
         let (held, own) = (submit(&mut pending, OTHER, 0..1), submit(&mut pending, ME, 1..9));
         commit(&mut fairness, &mut pending, &own[..2], 0);
         commit(&mut fairness, &mut pending, &own[2..4], 1);
         let through = pending.ticket(&held[0]).expect("the command is pending");
-        fairness.note_forwarded(OTHER, through, pending.ticket(&own[7]), Millis::from_secs(1));
+        fairness.record_forwarded(OTHER, through, pending.ticket(&own[7]), Millis::from_secs(1));
         assert_eq!(fairness.next_to_forward(Some(Millis::ZERO)), None);
         assert_eq!(commit(&mut fairness, &mut pending, &own[4..6], 2), None);
-        assert!(fairness.is_queued(OTHER));
+        assert!(fairness.is_queued_behind_own_commands(OTHER));
         assert_eq!(commit(&mut fairness, &mut pending, &own[6..], 3), Some(Millis::from_secs(3)));
-        assert!(!fairness.is_queued(OTHER));
+        assert!(!fairness.is_queued_behind_own_commands(OTHER));
         assert_eq!(commit(&mut fairness, &mut pending, &held, 4), None);
     }
 
     #[test]
-    fn a_submitter_whose_forwarded_commands_commit_at_once_does_not_take_every_turn() {
+    fn a_submitter_whose_forwarded_commands_commit_immediately_does_not_starve_the_others() {
         let (mut fairness, mut pending) = (FairnessMonitor::default(), Mempool::new(HashKey::default()));
         let primary = ReplicaIndex::new(1);
         let junk = submit(&mut pending, primary, 0..9);
@@ -200,7 +200,7 @@ mod tests {
         commit(&mut fairness, &mut pending, &junk[1..2], 1);
         assert_eq!(fairness.next_to_forward(None), Some(primary));
         let through = pending.ticket(&junk[2]).expect("the command is pending");
-        fairness.note_forwarded(primary, through, None, Millis::from_secs(1));
+        fairness.record_forwarded(primary, through, None, Millis::from_secs(1));
         commit(&mut fairness, &mut pending, &junk[2..3], 2);
         assert_eq!(fairness.next_to_forward(None), Some(OTHER));
     }

@@ -62,7 +62,7 @@ impl Machine<Pbft> {
         if prepare.voter != leader {
             return Err(InvalidProposal::NotTheLeader(prepare.voter).into());
         }
-        if (prepare.height, prepare.block) != (height, block.id()) || !has_bare_parent_link(&block) {
+        if (prepare.height, prepare.block) != (height, block.id()) || !has_unsigned_parent_reference(&block) {
             return Err(InputRejection::BrokenChain);
         }
         self.handle_vote(now, from, StatementKind::Prepare, prepare)?;
@@ -127,7 +127,7 @@ impl Machine<Pbft> {
         }
         let is_prepare = kind == StatementKind::Prepare;
         let votes = if is_prepare { &self.protocol.prepares } else { &self.protocol.commits };
-        if votes.has(&vote) {
+        if votes.contains_vote(&vote) {
             return Ok(());
         }
         let signed = statement(&self.committee, kind, &(vote.view, vote.height, vote.block));
@@ -137,7 +137,7 @@ impl Machine<Pbft> {
             self.mark_journal_lost(vote.view);
             return Ok(());
         }
-        self.record_statements([SlotStatement::vote(kind, &vote)], SignatureVerified::Yes);
+        self.record_statements([SlotStatement::from_vote(kind, &vote)], SignatureVerified::Yes);
         let votes = if is_prepare { &mut self.protocol.prepares } else { &mut self.protocol.commits };
         match votes.count(Verified::new_unchecked(vote)) {
             TallyOutcome::Added | TallyOutcome::Duplicate => Ok(()),
@@ -179,14 +179,14 @@ impl Machine<Pbft> {
         if !is_decided && !named.any(|prepared| prepared.certificate.block == block.id()) {
             return Err(InputRejection::Unsolicited);
         }
-        if !has_bare_parent_link(block) {
+        if !has_unsigned_parent_reference(block) {
             return Err(InputRejection::BrokenChain);
         }
         if block.height() <= self.tree.committed_height() {
             return Ok(());
         }
         self.store_block(block);
-        if is_decided && self.fetch.answered(from) {
+        if is_decided && self.fetch.record_response(from) {
             self.fetch.record_progress(from, block.height());
         }
         self.commit_decided();
@@ -199,7 +199,7 @@ impl Machine<Pbft> {
         from: ReplicaIndex,
         blocks: Vec<CommittedBlock>,
     ) -> Result<(), InputRejection> {
-        if !self.fetch.answered(from) {
+        if !self.fetch.record_response(from) {
             return Err(InputRejection::Unsolicited);
         }
         let chain = self.verify_decided(blocks);
@@ -228,7 +228,7 @@ impl Machine<Pbft> {
                 continue;
             }
             let certifies = (certificate.block, certificate.height) == (block.id(), block.height());
-            if !certifies || block.parent() != parent || !has_bare_parent_link(&block) {
+            if !certifies || block.parent() != parent || !has_unsigned_parent_reference(&block) {
                 return Err(InputRejection::BrokenChain);
             }
             parent = block.id();
@@ -241,6 +241,6 @@ impl Machine<Pbft> {
 
 /// Returns whether a block refers to its parent without any signatures (rule PBFT-N1). Such signatures would
 /// be neither covered by the block ID nor verified.
-const fn has_bare_parent_link(block: &Block) -> bool {
+const fn has_unsigned_parent_reference(block: &Block) -> bool {
     block.justify().signatures.is_empty()
 }

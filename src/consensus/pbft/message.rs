@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     chain::{
-        block::{Block, ConsensusBlockHeader, bounded_list},
+        block::{Block, ConsensusBlockHeader, read_bounded_list},
         tree::CommittedBlock,
     },
     checkpoints::checkpoint::CheckpointVote,
@@ -172,7 +172,7 @@ pub struct SuspicionCertificate {
 }
 
 fn read_signatures<R: io::Read>(reader: &mut R) -> io::Result<Vec<(ReplicaIndex, Signature)>> {
-    bounded_list(reader, MAX_REPLICAS)
+    read_bounded_list(reader, MAX_REPLICAS)
 }
 
 /// The new primary's signed message that starts a view (rule PBFT-V4).
@@ -265,9 +265,9 @@ pub struct PbftSafety {
 }
 
 fn read_view_changes<R: io::Read>(reader: &mut R) -> io::Result<Vec<ViewChange>> {
-    bounded_list(reader, MAX_REPLICAS)
+    read_bounded_list(reader, MAX_REPLICAS)
 }
 
 fn read_committed_blocks<R: io::Read>(reader: &mut R) -> io::Result<Vec<CommittedBlock>> {
-    bounded_list(reader, MAX_FETCHED_BLOCKS)
+    read_bounded_list(reader, MAX_FETCHED_BLOCKS)
 }

@@ -58,7 +58,7 @@ impl Machine<Pbft> {
 
     fn recover_vote(&mut self, kind: StatementKind, vote: Vote) -> Result<(), RecoveryError> {
         self.check_own_signer(vote.voter)?;
-        self.signer.recover(kind, Slot::of(kind, vote.view, vote.height));
+        self.signer.recover(kind, Slot::for_statement(kind, vote.view, vote.height));
         if vote.view != self.protocol.view || vote.height <= self.tree.committed_height() {
             return Ok(());
         }
@@ -100,7 +100,7 @@ impl Machine<Pbft> {
     pub(super) fn recover_safety_state(&mut self, safety: PbftSafety) -> Result<(), RecoveryError> {
         let PbftSafety { records, signed, checkpoints, decided, lost_journal_view } = safety;
         records.into_iter().try_for_each(|record| self.recover_record(record))?;
-        self.signer.recover_all(signed);
+        self.signer.restore_signed_slots(signed);
         checkpoints.into_iter().try_for_each(|vote| self.recover_checkpoint(vote))?;
         self.lost_journal_view = self.lost_journal_view.max(lost_journal_view);
         self.recover_certificate(&Verified::new_unchecked(decided));

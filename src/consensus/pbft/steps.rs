@@ -41,7 +41,7 @@ impl Machine<Pbft> {
 
     /// Returns the unsigned parent reference that a block on top of `height` carries instead of a certificate
     /// (rule PBFT-N1).
-    fn link_to(&self, height: Height) -> Option<QuorumCertificate> {
+    fn parent_reference_at(&self, height: Height) -> Option<QuorumCertificate> {
         let (block, view) = self.block_at(height)?;
         Some(QuorumCertificate { view, height, block, signatures: Vec::new() })
     }
@@ -82,13 +82,13 @@ impl Machine<Pbft> {
         if in_flight.len() as u64 >= PBFT_WINDOW || self.pending.len() <= ordered {
             return None;
         }
-        let payload = self.payload_after(&in_flight);
+        let payload = self.select_payload_after(&in_flight);
         // CONS-D3: blocks grow only with commits, so an empty one is proposed while every waiting command is
         // too large.
         if payload.is_empty() && !in_flight.is_empty() {
             return None;
         }
-        let link = self.link_to(newest)?;
+        let link = self.parent_reference_at(newest)?;
         Some(Arc::new(Block::new(self.protocol.view, self.me, link, payload)))
     }
 
@@ -112,17 +112,17 @@ impl Machine<Pbft> {
 
     /// Returns the lowest proposed block that still lacks this replica's vote of `kind` in this view. Returns
     /// `None` if that block does not extend the block at the height below.
-    fn next_to_vote_for(&self, kind: StatementKind) -> Option<Arc<Block>> {
+    fn next_block_to_vote_for(&self, kind: StatementKind) -> Option<Arc<Block>> {
         let (newest, decided) = (self.signer.last_signed_slot(kind), self.protocol.high_qc.get().height);
         let is_open = |block: &&Arc<Block>| newest < self.slot(block.height()) && block.height() > decided;
         let block = self.protocol.proposals.values().find(is_open).filter(|_| self.may_vote())?;
-        let link = self.link_to(block.height().previous()?)?;
+        let link = self.parent_reference_at(block.height().previous()?)?;
         (block.justify() == &link).then(|| Arc::clone(block))
     }
 
     /// Broadcasts a prepare vote for the next eligible proposal (rule PBFT-N3).
     pub(super) fn try_prepare(&mut self) -> bool {
-        let Some(block) = self.next_to_vote_for(StatementKind::Prepare) else { return false };
+        let Some(block) = self.next_block_to_vote_for(StatementKind::Prepare) else { return false };
         self.store_block(&block);
         let vote = self.cast_vote(StatementKind::Prepare, &block, PbftRecord::Prepare);
         self.outputs.push_back(Output::Broadcast(Message::Pbft(PbftMessage::Prepare(vote))));
@@ -132,7 +132,7 @@ impl Machine<Pbft> {
     /// Broadcasts a commit vote for the block at the next height, once it is prepared (rule PBFT-N4).
     pub(super) fn try_commit(&mut self) -> bool {
         let next = self.tree.committed_height().next();
-        let block = self.next_to_vote_for(StatementKind::Commit).filter(|block| block.height() == next);
+        let block = self.next_block_to_vote_for(StatementKind::Commit).filter(|block| block.height() == next);
         let Some(block) = block else { return false };
         let certificate = self.protocol.prepares.certificate(self.slot(block.height()));
         let Some(certificate) = certificate.filter(|certificate| certificate.get().block == block.id())

@@ -33,7 +33,7 @@ impl Machine<Pbft> {
 
     /// Broadcasts a suspicion (a non-binding request) for `view`, and sends a view change if that completes a
     /// quorum.
-    pub(super) fn suspect(&mut self, now: Millis, view: View) {
+    pub(super) fn broadcast_suspicion(&mut self, now: Millis, view: View) {
         if self.may_request_view(view) {
             let suspicion = Suspicion { view, signature: self.signer.sign_suspicion(view) };
             self.protocol.suspicions.newest.insert(self.me, (suspicion, now));
@@ -70,7 +70,7 @@ impl Machine<Pbft> {
         // they repeat theirs.
         let is_due = suspicions.sent_at(self.me, view).is_none_or(|at| at.plus(timers.base_timeout()) <= now);
         if others >= self.committee.size().one_honest() && is_due {
-            self.suspect(now, view);
+            self.broadcast_suspicion(now, view);
         }
         self.count_suspicions(now, view);
         Ok(())

@@ -59,7 +59,7 @@ impl ProgressTimers {
     }
 
     /// Returns the timeout of `view`.
-    fn duration(&self, view: View) -> Millis {
+    fn view_timeout(&self, view: View) -> Millis {
         let times = ViewTimes { base: self.base_timeout(), ..self.times };
         let grown =
             times.timeout_after_failures(view.number().saturating_sub(self.last_commit.number().max(1)));
@@ -76,13 +76,13 @@ impl ProgressTimers {
     }
 
     /// Returns how long a command may wait while others are committed.
-    pub(super) fn longest_wait(&self, view: View) -> Millis {
-        self.duration(view).times(MAX_COMMAND_WAIT_TIMEOUTS)
+    pub(super) fn max_command_wait(&self, view: View) -> Millis {
+        self.view_timeout(view).times(MAX_COMMAND_WAIT_TIMEOUTS)
     }
 
     /// Returns whether the timeout of `view` has reached the maximum.
     pub(super) fn has_max_timeout(&self, view: View) -> bool {
-        self.duration(view) >= self.times.most
+        self.view_timeout(view) >= self.times.most
     }
 
     /// Records a commit in `view`, and resets the view timer.
@@ -99,7 +99,7 @@ impl ProgressTimers {
 
     /// Starts the view timer and the progress check timer, unless they are already running.
     pub(super) fn start(&mut self, now: Millis, view: View) {
-        let duration = self.duration(view);
+        let duration = self.view_timeout(view);
         self.view_deadline.get_or_insert(now.plus(duration));
         self.next_check.get_or_insert(now.plus(check_interval(duration)));
     }
@@ -131,7 +131,7 @@ impl ProgressTimers {
     ) -> Option<ProgressCheck> {
         self.next_check.take_if(|looks| *looks <= now)?;
         let before = std::mem::take(&mut self.oldest);
-        let most = self.longest_wait(view);
+        let most = self.max_command_wait(view);
         let mut look =
             ProgressCheck { is_stuck: !std::mem::take(&mut self.progressed), ..ProgressCheck::default() };
         for (submitter, command) in oldest {

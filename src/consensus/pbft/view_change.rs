@@ -34,10 +34,10 @@ impl Machine<Pbft> {
         if target == self.protocol.view || asked >= self.committee.size().quorum() {
             let is_repeated = self.protocol.suspicions.sent_at(self.me, target.next()).is_some();
             if self.protocol.timers.has_max_timeout(target) && !is_repeated {
-                self.block_size_limit.view_failed();
+                self.block_size_limit.record_view_failure();
             }
             if self.protocol.suspicions.is_enabled {
-                self.suspect(now, target.next());
+                self.broadcast_suspicion(now, target.next());
             } else {
                 self.request_view(target.next());
             }
@@ -67,15 +67,17 @@ impl Machine<Pbft> {
         // may just be busy.
         let timer_ago = now.as_millis().checked_sub(timers.base_timeout().as_millis()).map(Millis::new);
         if let Some(submitter) = fairness.next_to_forward(timer_ago) {
-            let commands = self.pending.oldest(Some(submitter));
-            let own =
-                self.pending.newest_of_each().find(|(whose, _)| *whose == self.me && submitter != self.me);
+            let commands = self.pending.oldest_commands_to_gossip(Some(submitter));
+            let own = self
+                .pending
+                .newest_ticket_per_submitter()
+                .find(|(whose, _)| *whose == self.me && submitter != self.me);
             if let Some(through) = commands.last().and_then(|command| self.pending.ticket(command)) {
-                fairness.note_forwarded(submitter, through, own.map(|(_, ticket)| ticket), now);
+                fairness.record_forwarded(submitter, through, own.map(|(_, ticket)| ticket), now);
             }
             self.outputs.push_back(Output::Send { to: primary, message: Message::Commands(commands) });
         }
-        due_since.is_some_and(|since| since.plus(timers.longest_wait(view)) <= now)
+        due_since.is_some_and(|since| since.plus(timers.max_command_wait(view)) <= now)
     }
 
     /// Resets the measured wait time of every pending command.
@@ -168,7 +170,7 @@ impl Machine<Pbft> {
         if let Some(PreparedBlock { certificate, .. }) = prepared {
             self.detect_lost_journal_in_qc(StatementKind::Prepare, certificate);
             self.record_statements(
-                SlotStatement::votes(StatementKind::Prepare, certificate),
+                SlotStatement::from_quorum_certificate(StatementKind::Prepare, certificate),
                 SignatureVerified::Yes,
             );
         }
@@ -270,7 +272,7 @@ impl Machine<Pbft> {
         let next = self.slot(self.tree.committed_height().next());
         self.protocol.prepares.prune_before(next);
         self.protocol.commits.prune_before(next);
-        self.equivocation_detector.enter(next);
+        self.equivocation_detector.prune_distant_slots(next);
         Some(Verified::new_unchecked(decided))
     }
 }

@@ -79,14 +79,14 @@ impl Archive {
 
     fn commit(&mut self, height: Height, block: BlockId, certificate: EntryLocation) {
         let block = self.uncommitted.get(&block).map(|(_, location)| *location);
-        if let Some(block) = block.filter(|_| height == self.newest().next()) {
+        if let Some(block) = block.filter(|_| height == self.newest_height().next()) {
             self.committed.push_back(BlockLocation { block, certificate });
         }
         self.uncommitted.retain(|_, (of, _)| *of > height);
     }
 
     /// Returns the newest committed height.
-    fn newest(&self) -> Height {
+    fn newest_height(&self) -> Height {
         Height::new(self.below.number().saturating_add(self.committed.len() as u64))
     }
 
@@ -97,7 +97,7 @@ impl Archive {
 
     /// Updates a block's location after it was copied into a checkpoint record.
     pub(crate) fn move_block(&mut self, block: &Block, location: EntryLocation) {
-        match self.index(block.height()) {
+        match self.position_of(block.height()) {
             Some(index) => self.committed[index] = BlockLocation { block: location, certificate: location },
             None => {
                 self.uncommitted.insert(block.id(), (block.height(), location));
@@ -110,20 +110,20 @@ impl Archive {
     pub(crate) fn restore_block(&mut self, block: &Block, is_committed: bool, location: EntryLocation) {
         if block.height() > self.below {
             self.move_block(block, location);
-            if is_committed && block.height() > self.newest() {
+            if is_committed && block.height() > self.newest_height() {
                 self.commit(block.height(), block.id(), location);
             }
         }
     }
 
     /// Returns the height above which all committed blocks are available.
-    pub(crate) const fn below(&self) -> Height {
+    pub(crate) const fn base_height(&self) -> Height {
         self.below
     }
 
     /// Continues the index above `height`. If that would leave a gap, the lower blocks are dropped.
     pub(crate) fn continue_above(&mut self, height: Height) {
-        if height > self.newest() {
+        if height > self.newest_height() {
             self.committed.clear();
             self.below = height;
             self.uncommitted.retain(|_, (of, _)| *of > height);
@@ -138,7 +138,7 @@ impl Archive {
     }
 
     /// Returns the position of a committed height in the index.
-    fn index(&self, height: Height) -> Option<usize> {
+    fn position_of(&self, height: Height) -> Option<usize> {
         let above = height.number().checked_sub(self.below.number())?.checked_sub(1)?;
         usize::try_from(above).ok().filter(|index| *index < self.committed.len())
     }
@@ -149,12 +149,12 @@ impl Archive {
     /// # Errors
     /// Returns [`ArchiveError::Pruned`] if the first requested block was removed. Any other error indicates a
     /// disk fault.
-    pub(crate) fn answer<D: Disk>(
+    pub(crate) fn read_requested_blocks<D: Disk>(
         &self,
         journal: &Journal<D>,
         request: &BlockRequest,
     ) -> Result<Vec<CommittedBlock>, ArchiveError> {
-        self.check_above(request.above)?;
+        self.check_not_pruned_above(request.above)?;
         let mut blocks: Vec<CommittedBlock> = Vec::new();
         let (mut bytes, mut height) = (0, request.above.next());
         while height <= request.target_height
@@ -179,13 +179,13 @@ impl Archive {
     /// is the newest height.
     ///
     /// # Errors
-    /// Returns the same errors as [`Self::answer`].
+    /// Returns the same errors as [`Self::read_requested_blocks`].
     pub(crate) fn blocks_above<D: Disk>(
         &self,
         journal: &Journal<D>,
         above: Height,
     ) -> Result<Vec<Arc<Block>>, ArchiveError> {
-        self.check_above(above)?;
+        self.check_not_pruned_above(above)?;
         let mut blocks = Vec::new();
         let (mut bytes, mut height) = (0, above.next());
         while blocks.len() < MAX_READ_BLOCKS
@@ -202,13 +202,13 @@ impl Archive {
     /// Reads all committed blocks above a height, lowest first.
     ///
     /// # Errors
-    /// Returns the same errors as [`Self::answer`].
-    pub(crate) fn all_above<D: Disk>(
+    /// Returns the same errors as [`Self::read_requested_blocks`].
+    pub(crate) fn read_all_blocks_above<D: Disk>(
         &self,
         journal: &Journal<D>,
         above: Height,
     ) -> Result<Vec<CommittedBlock>, ArchiveError> {
-        self.check_above(above)?;
+        self.check_not_pruned_above(above)?;
         let mut blocks = Vec::new();
         let mut height = above.next();
         while let Some(block) = self.read(journal, height)? {
@@ -218,7 +218,7 @@ impl Archive {
         Ok(blocks)
     }
 
-    fn check_above(&self, above: Height) -> Result<(), ArchiveError> {
+    fn check_not_pruned_above(&self, above: Height) -> Result<(), ArchiveError> {
         if above < self.below { Err(ArchiveError::Pruned { through: self.below }) } else { Ok(()) }
     }
 
@@ -227,7 +227,7 @@ impl Archive {
         journal: &Journal<D>,
         height: Height,
     ) -> Result<Option<CommittedBlock>, ArchiveError> {
-        let Some(index) = self.index(height) else { return Ok(None) };
+        let Some(index) = self.position_of(height) else { return Ok(None) };
         let BlockLocation { block, certificate } = self.committed[index];
         let read = if block == certificate {
             match borsh::from_slice(&journal.read(block)?.1) {
@@ -326,7 +326,8 @@ mod tests {
             (8, 8, None),
         ];
         for (above, target, expected) in cases {
-            let answer = archive.answer(&journal, &request(above, target)).expect("the disk works");
+            let answer =
+                archive.read_requested_blocks(&journal, &request(above, target)).expect("the disk works");
             assert!(answer.windows(2).all(|pair| pair[0].block.id() == pair[1].block.parent()));
             assert!(answer.iter().all(|committed| committed.certificate.block == committed.block.id()));
             assert!(answer.first().is_none_or(|first| chain.contains(&first.block)));
@@ -361,7 +362,7 @@ mod tests {
     fn a_response_respects_the_byte_limit_and_has_at_least_one_block() {
         let command_bytes = MAX_FETCHED_BYTES / 5 * 2;
         let (archive, journal, _) = chain(5, command_bytes);
-        let answer = archive.answer(&journal, &request(0, 4)).expect("the disk works");
+        let answer = archive.read_requested_blocks(&journal, &request(0, 4)).expect("the disk works");
         assert_eq!(answer.len(), 2);
     }
 }

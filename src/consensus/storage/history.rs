@@ -65,7 +65,7 @@ pub enum PeerAnswer {
 
 impl PeerAnswer {
     /// Builds a response from committed blocks, lowest first, with the proof that `protocol` requires.
-    pub(crate) fn of(protocol: Protocol, blocks: Vec<CommittedBlock>) -> Self {
+    pub(crate) fn from_blocks(protocol: Protocol, blocks: Vec<CommittedBlock>) -> Self {
         let Some(last) = blocks.last() else { return Self::Nothing };
         match protocol {
             Protocol::HotStuff2 | Protocol::ChainedHotStuff => {
@@ -141,7 +141,7 @@ impl<D: Disk> ConsensusHistory<D> {
         let mut failed = None;
         let (journal, read) = Journal::open(disk, journal, |entry| {
             if failed.is_none() {
-                failed = reading.entry(&entry).err();
+                failed = reading.replay_entry(&entry).err();
             }
         })?;
         if let Some(failed) = failed {
@@ -200,7 +200,7 @@ impl<D: Disk> ConsensusHistory<D> {
     ///
     /// # Errors
     /// Returns the same [`JournalError`]s as [`Journal::append`].
-    pub fn note(&mut self, note: &[u8]) -> Result<(), JournalError> {
+    pub fn append_note(&mut self, note: &[u8]) -> Result<(), JournalError> {
         self.notes.push(self.journal.append(NOTE, note)?);
         Ok(())
     }
@@ -239,7 +239,7 @@ impl<D: Disk> ConsensusHistory<D> {
     ///
     /// # Errors
     /// Returns the same [`JournalError`]s as [`Journal::append`].
-    pub fn stable(
+    pub fn write_stable_checkpoint(
         &mut self,
         checkpoint: StableCheckpoint,
         restated: &SavedConsensusState,
@@ -273,8 +273,8 @@ impl<D: Disk> ConsensusHistory<D> {
         Ok(Some(base.snapshot))
     }
 
-    /// Writes the checkpoint record for a snapshot received from peers. Works like [`Self::stable`], but
-    /// keeps all of the application's journal records.
+    /// Writes the checkpoint record for a snapshot received from peers. Works like
+    /// [`Self::write_stable_checkpoint`], but keeps all of the application's journal records.
     ///
     /// # Errors
     /// Returns the same [`JournalError`]s as [`Journal::append`].
@@ -307,26 +307,26 @@ impl<D: Disk> ConsensusHistory<D> {
             Err(_) => return Ok(false),
         };
         let segment = self.journal.rotate()?;
-        self.append_piece(&CheckpointRecordPart::Begin(checkpoint.clone()))?;
+        self.append_checkpoint_part(&CheckpointRecordPart::Begin(checkpoint.clone()))?;
         let snapshot = &named.snapshot;
         let mut chunks = Vec::with_capacity(snapshot.chunks().len());
         for chunk in snapshot.chunks() {
-            chunks.push(self.append_piece(&CheckpointRecordPart::Chunk(Arc::clone(chunk)))?);
+            chunks.push(self.append_checkpoint_part(&CheckpointRecordPart::Chunk(Arc::clone(chunk)))?);
         }
-        let proofs = ProofTree::of(snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect());
+        let proofs = ProofTree::from_leaves(snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect());
         let notes = self.copy_notes(named)?;
         let committed = committed.into_iter().map(|committed| (committed.block, Some(committed.certificate)));
         let uncommitted = restated.uncommitted.iter().map(|block| (Arc::clone(block), None));
         for (block, certificate) in committed.chain(uncommitted) {
             let piece = CheckpointRecordPart::Block { block: Arc::clone(&block), certificate };
-            let location = self.append_piece(&piece)?;
+            let location = self.append_checkpoint_part(&piece)?;
             self.archive.move_block(&block, location);
         }
-        self.append_piece(&match restated.safety.clone() {
+        self.append_checkpoint_part(&match restated.safety.clone() {
             ProtocolSafetyState::HotStuff(safety) => CheckpointRecordPart::HotStuff(safety),
             ProtocolSafetyState::Pbft(safety) => CheckpointRecordPart::Pbft(safety),
         })?;
-        self.append_piece(&CheckpointRecordPart::End)?;
+        self.append_checkpoint_part(&CheckpointRecordPart::End)?;
         self.journal.sync()?;
         self.checkpoint_records.push_back(StoredCheckpointRecord {
             segment,
@@ -340,7 +340,7 @@ impl<D: Disk> ConsensusHistory<D> {
                 waiting.notes_before.saturating_sub(named.notes_before) + named.notes.len();
         }
         self.notes = notes;
-        self.remove_old()?;
+        self.prune_old_segments()?;
         Ok(true)
     }
 
@@ -352,11 +352,11 @@ impl<D: Disk> ConsensusHistory<D> {
     fn copy_notes(&mut self, named: &PendingSnapshot) -> Result<Vec<EntryLocation>, JournalError> {
         let mut locations = Vec::with_capacity(named.notes.len() + self.notes.len() - named.notes_before);
         for note in &named.notes {
-            locations.push(self.append_piece(&CheckpointRecordPart::Note(note.clone()))?);
+            locations.push(self.append_checkpoint_part(&CheckpointRecordPart::Note(note.clone()))?);
         }
         for index in named.notes_before..self.notes.len() {
             let note = self.read_note(self.notes[index])?;
-            locations.push(self.append_piece(&CheckpointRecordPart::Note(note))?);
+            locations.push(self.append_checkpoint_part(&CheckpointRecordPart::Note(note))?);
         }
         Ok(locations)
     }
@@ -368,18 +368,21 @@ impl<D: Disk> ConsensusHistory<D> {
         }
         match borsh::from_slice(&payload) {
             Ok(CheckpointRecordPart::Note(note)) => Ok(note),
-            Ok(_) | Err(_) => Err(Journal::<D>::damaged(location)),
+            Ok(_) | Err(_) => Err(Journal::<D>::damaged_entry_error(location)),
         }
     }
 
-    fn append_piece(&mut self, piece: &CheckpointRecordPart) -> Result<EntryLocation, JournalError> {
+    fn append_checkpoint_part(
+        &mut self,
+        piece: &CheckpointRecordPart,
+    ) -> Result<EntryLocation, JournalError> {
         let payload = borsh::to_vec(piece).expect("writing to memory does not fail");
         self.journal.append(CHECKPOINT_RECORD, &payload)
     }
 
     /// Prunes the journal to two recovery points (checkpoint records or the first block). Keeps more, up to a
     /// limit, while the application needs them or a peer is downloading the oldest snapshot.
-    fn remove_old(&mut self) -> Result<(), JournalError> {
+    fn prune_old_segments(&mut self) -> Result<(), JournalError> {
         self.retained_for_peers = 0;
         loop {
             let beginnings = self.checkpoint_records.len() + usize::from(self.is_complete);
@@ -433,9 +436,9 @@ impl<D: Disk> ConsensusHistory<D> {
     ///
     /// # Errors
     /// Returns [`ArchiveError`] on a local disk fault. The requesting peer is not at fault.
-    pub fn answer(&self, request: &BlockRequest) -> Result<PeerAnswer, ArchiveError> {
-        match self.archive.answer(&self.journal, request) {
-            Ok(blocks) => Ok(PeerAnswer::of(self.protocol, blocks)),
+    pub fn answer_block_request(&self, request: &BlockRequest) -> Result<PeerAnswer, ArchiveError> {
+        match self.archive.read_requested_blocks(&self.journal, request) {
+            Ok(blocks) => Ok(PeerAnswer::from_blocks(self.protocol, blocks)),
             Err(ArchiveError::Pruned { .. }) => {
                 let asked = CatchUpRequest::Blocks(*request);
                 let newest = self
@@ -453,7 +456,7 @@ impl<D: Disk> ConsensusHistory<D> {
     ///
     /// # Errors
     /// Returns [`ArchiveError`] on a local disk fault. The requesting peer is not at fault.
-    pub fn chunks(&mut self, request: &ChunkRequest) -> Result<PeerAnswer, ArchiveError> {
+    pub fn answer_chunk_request(&mut self, request: &ChunkRequest) -> Result<PeerAnswer, ArchiveError> {
         let ChunkRequest { height, root, first } = *request;
         let base = self.checkpoint_records.iter_mut().find(|base| {
             base.checkpoint.height() == height && base.checkpoint.checkpoint().state.root() == root
@@ -498,7 +501,7 @@ impl<D: Disk> ConsensusHistory<D> {
     /// # Errors
     /// Returns the same errors as [`Self::blocks_above`].
     pub fn committed_above(&self, above: Height) -> Result<Vec<CommittedBlock>, ArchiveError> {
-        self.archive.all_above(&self.journal, above)
+        self.archive.read_all_blocks_above(&self.journal, above)
     }
 
     /// Returns the newest checkpoint record at or below `height`. Only records after which all blocks are
@@ -508,7 +511,7 @@ impl<D: Disk> ConsensusHistory<D> {
     /// # Errors
     /// Returns [`ArchiveError`] on a disk fault.
     pub fn checkpoint_record_for(&self, height: Height) -> Result<Option<CheckpointRecord>, ArchiveError> {
-        let lowest = self.archive.below();
+        let lowest = self.archive.base_height();
         let usable = || self.checkpoint_records.iter().filter(|base| base.checkpoint.height() >= lowest);
         let below = usable().rfind(|base| base.checkpoint.height() <= height);
         let oldest = usable().next().filter(|_| lowest > Height::ZERO);
@@ -524,7 +527,7 @@ impl<D: Disk> ConsensusHistory<D> {
         for location in &base.chunks {
             chunks.push(read_chunk(&self.journal, *location)?.ok_or_else(damaged)?);
         }
-        let snapshot = StateSnapshot::of_chunks(chunks).map_err(|_| damaged())?;
+        let snapshot = StateSnapshot::from_chunks(chunks).map_err(|_| damaged())?;
         if snapshot.id() != base.checkpoint.checkpoint().state {
             return Err(damaged());
         }
@@ -534,7 +537,7 @@ impl<D: Disk> ConsensusHistory<D> {
     /// Returns the numbers of retained blocks, checkpoint records, notes and segments. All are bounded as
     /// long as checkpoints keep becoming stable.
     #[must_use]
-    pub fn kept(&self) -> HistoryStats {
+    pub fn retention_stats(&self) -> HistoryStats {
         HistoryStats {
             blocks: self.archive.len(),
             bases: self.checkpoint_records.len(),
@@ -575,6 +578,31 @@ pub struct HistoryStats {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl<D: Disk> ConsensusHistory<D> {
+    pub fn note(&mut self, note: &[u8]) -> Result<(), JournalError> {
+        self.append_note(note)
+    }
+
+    pub fn stable(
+        &mut self,
+        checkpoint: StableCheckpoint,
+        restated: &SavedConsensusState,
+    ) -> Result<bool, JournalError> {
+        self.write_stable_checkpoint(checkpoint, restated)
+    }
+
+    pub fn answer(&self, request: &BlockRequest) -> Result<PeerAnswer, ArchiveError> {
+        self.answer_block_request(request)
+    }
+
+    pub fn chunks(&mut self, request: &ChunkRequest) -> Result<PeerAnswer, ArchiveError> {
+        self.answer_chunk_request(request)
+    }
+
+    #[must_use]
+    pub fn kept(&self) -> HistoryStats {
+        self.retention_stats()
+    }
+
     pub fn name_state(&mut self, height: Height, snapshot: StateSnapshot, notes: Vec<Vec<u8>>) {
         self.stage_snapshot(height, snapshot, notes);
     }

@@ -84,7 +84,7 @@ pub struct StoredProposal {
 impl StoredProposal {
     /// Extracts the parts of a proposal that are stored separately from its block.
     #[must_use]
-    pub fn of(proposal: &Proposal) -> Self {
+    pub fn from_proposal(proposal: &Proposal) -> Self {
         Self { entry: proposal.entry.clone(), signature: proposal.signature }
     }
 
@@ -92,5 +92,14 @@ impl StoredProposal {
     #[must_use]
     pub fn with_block(self, block: Arc<Block>) -> Proposal {
         Proposal { block, entry: self.entry, signature: self.signature }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl StoredProposal {
+    #[must_use]
+    pub fn of(proposal: &Proposal) -> Self {
+        Self::from_proposal(proposal)
     }
 }

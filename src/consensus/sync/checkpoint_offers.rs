@@ -30,7 +30,7 @@ impl CheckpointOffers {
     ///
     /// The result is no higher than some honest peer's offer, so a faulty peer cannot make this replica wait
     /// for a state that only that peer has.
-    pub(crate) fn highest_trusted(
+    pub(crate) fn highest_trusted_checkpoint(
         &self,
         above: Height,
         one_honest: usize,

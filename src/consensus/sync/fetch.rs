@@ -97,7 +97,7 @@ impl BlockFetcher {
         self.wanted.as_ref().map(|wanted| &wanted.target)
     }
 
-    pub(crate) fn done(&mut self) {
+    pub(crate) fn clear_target(&mut self) {
         self.wanted = None;
     }
 
@@ -113,7 +113,7 @@ impl BlockFetcher {
         let wanted = self.wanted.as_ref()?;
         match wanted.awaited {
             Some(awaited) if awaited.deadline > now => return None,
-            Some(PendingBlockRequest { peer, answered: false, .. }) => self.missed(peer),
+            Some(PendingBlockRequest { peer, answered: false, .. }) => self.record_miss(peer),
             Some(_) | None => {}
         }
         let wanted = self.wanted.as_mut()?;
@@ -153,7 +153,7 @@ impl BlockFetcher {
     }
 
     /// Records that a peer did not respond in time, or that its response was useless.
-    pub(crate) fn missed(&mut self, peer: ReplicaIndex) {
+    pub(crate) fn record_miss(&mut self, peer: ReplicaIndex) {
         let misses = self.misses.entry(peer).or_default();
         misses.in_a_row = MAX_CONSECUTIVE_MISSES.min(misses.in_a_row + 1);
         // The first miss has no penalty, because an honest peer rate-limits its responses and ignores
@@ -163,7 +163,7 @@ impl BlockFetcher {
 
     /// Records a response, and returns whether the peer had an outstanding request. Each request admits one
     /// response.
-    pub(crate) fn answered(&mut self, from: ReplicaIndex) -> bool {
+    pub(crate) fn record_response(&mut self, from: ReplicaIndex) -> bool {
         let Some(wanted) = &mut self.wanted else { return false };
         let Some(owed) = wanted.outstanding.get_mut(&from).filter(|owed| owed.answers > 0) else {
             return false;
@@ -176,7 +176,7 @@ impl BlockFetcher {
     }
 
     /// Returns whether `request` is the latest request to this peer and a response is still outstanding.
-    pub(crate) fn awaits(&self, from: ReplicaIndex, request: &BlockRequest) -> bool {
+    pub(crate) fn is_awaiting_response(&self, from: ReplicaIndex, request: &BlockRequest) -> bool {
         let owed = self.wanted.as_ref().and_then(|wanted| wanted.outstanding.get(&from));
         owed.is_some_and(|owed| owed.answers > 0 && owed.newest == *request)
     }
@@ -203,14 +203,14 @@ impl BlockFetcher {
         } else if wanted.awaited.is_some_and(|awaited| awaited.peer == from) {
             // Only penalize the latest request. Another peer may have overtaken a late response, and its
             // sender was already charged a miss.
-            self.missed(from);
+            self.record_miss(from);
         }
     }
 
     /// Records a response that is not a certified extension of the local chain. The blocks received so far
     /// may be on the wrong fork, so the next request starts from the newest committed block again.
     pub(crate) fn record_invalid_chain(&mut self, from: ReplicaIndex) {
-        self.missed(from);
+        self.record_miss(from);
         if let Some(wanted) = self.wanted.as_mut() {
             wanted.reached = None;
         }
@@ -228,7 +228,7 @@ impl BlockFetcher {
     ) -> Option<Verified<StableCheckpoint>> {
         let named = &mut self.wanted.as_mut()?.offers;
         named.record_offer(from, checkpoint);
-        named.highest_trusted(committed, one_honest).cloned()
+        named.highest_trusted_checkpoint(committed, one_honest).cloned()
     }
 
     pub(crate) fn deadline(&self) -> Option<Millis> {
@@ -265,7 +265,7 @@ mod tests {
 
     fn checkpoint(height: u64) -> Verified<StableCheckpoint> {
         let QuorumCertificate { view, height, block, .. } = qc(height);
-        let state = StateSnapshot::of(b"state").expect("small").id();
+        let state = StateSnapshot::from_bytes(b"state").expect("small").id();
         let checkpoint = Checkpoint { height, view, block, state };
         let certificate = CheckpointCertificate { checkpoint, signatures: Vec::new() };
         Verified::new_unchecked(StableCheckpoint { certificate, qc: qc(height.number()) })
@@ -280,9 +280,9 @@ mod tests {
         let (mut now, mut committed) = (Millis::ZERO, Height::ZERO);
         for _ in 0..asked {
             let (peer, request) = fetch.next_request(ME, committed, now).expect("a request is due");
-            assert!(fetch.awaits(peer, &request));
+            assert!(fetch.is_awaiting_response(peer, &request));
             assert!(
-                fetch.answered(peer) && !fetch.awaits(peer, &request),
+                fetch.record_response(peer) && !fetch.is_awaiting_response(peer, &request),
                 "each request admits one response"
             );
             match names[peer.as_usize()] {
@@ -326,12 +326,12 @@ mod tests {
                 let (peer, _) = fetch.next_request(ME, Height::ZERO, now).expect("a request is due");
                 asked += usize::from(peer == silent);
                 if peer != silent || answers {
-                    assert!(fetch.answered(peer));
+                    assert!(fetch.record_response(peer));
                     fetch.record_progress(peer, Height::new(1));
                 }
                 now = now.plus(FETCH_DEADLINE);
             }
-            fetch.done();
+            fetch.clear_target();
             asked
         };
         assert!((3..=6).contains(&asked(20, false)), "the peer is asked in its turns 1, 2, 4, 8 and 16");
@@ -353,7 +353,7 @@ mod tests {
                 }
                 while let Some((_, peer, height)) = coming.front().copied().filter(|(at, ..)| *at <= now) {
                     coming.pop_front();
-                    if fetch.answered(peer) && height > reached {
+                    if fetch.record_response(peer) && height > reached {
                         fetch.record_progress(peer, height);
                         reached = height;
                     }

@@ -175,7 +175,11 @@ impl StateTransfer {
 
     /// Records a response without chunks. Returns whether it matches the latest request to that peer, however
     /// old that request is.
-    pub(crate) fn answered(&mut self, from: ReplicaIndex, request: &ChunkRequest) -> bool {
+    pub(crate) fn record_response_without_chunks(
+        &mut self,
+        from: ReplicaIndex,
+        request: &ChunkRequest,
+    ) -> bool {
         let Some(target) = &mut self.target else { return false };
         let is_open = target.open_requests.get(&from) == Some(request);
         if is_open {
@@ -191,7 +195,8 @@ impl StateTransfer {
         let Some(target) = self.target.as_mut() else { return };
         target.offers.record_offer(from, newer.clone());
         let height = target.checkpoint.get().height();
-        if let Some(newer) = target.offers.highest_trusted(height, self.size.one_honest()).cloned() {
+        if let Some(newer) = target.offers.highest_trusted_checkpoint(height, self.size.one_honest()).cloned()
+        {
             let offers = std::mem::take(&mut target.offers);
             *target =
                 SnapshotDownload { offers, ..SnapshotDownload::new(newer, target.replaces_diverged_state) };
@@ -199,14 +204,14 @@ impl StateTransfer {
     }
 
     /// Returns the snapshot and ends the transfer, once all chunks have been received.
-    pub(crate) fn finished(&mut self) -> Option<(Verified<StableCheckpoint>, StateSnapshot)> {
+    pub(crate) fn take_completed_snapshot(&mut self) -> Option<(Verified<StableCheckpoint>, StateSnapshot)> {
         let target = self.target.as_ref()?;
         let chunks: Vec<_> = target.chunks.iter().flatten().cloned().collect();
         if chunks.len() < target.chunks.len() {
             return None;
         }
         let checkpoint = self.target.take()?.checkpoint;
-        let snapshot = StateSnapshot::of_chunks(chunks).ok()?;
+        let snapshot = StateSnapshot::from_chunks(chunks).ok()?;
         // Every chunk has been verified, so the ID can only differ if a quorum signed the wrong byte count.
         (snapshot.id() == checkpoint.get().checkpoint().state).then_some((checkpoint, snapshot))
     }
@@ -242,7 +247,7 @@ mod tests {
     const ME: ReplicaIndex = ReplicaIndex::new(0);
 
     fn snapshot() -> StateSnapshot {
-        StateSnapshot::cut(&(0..250).collect::<Vec<u8>>(), 40).expect("small")
+        StateSnapshot::with_chunk_size(&(0..250).collect::<Vec<u8>>(), 40).expect("small")
     }
 
     fn checkpoint(height: u64) -> Verified<StableCheckpoint> {
@@ -267,7 +272,7 @@ mod tests {
         let first = usize::try_from(request.first).expect("small");
         let chunks = (first..snapshot.chunks().len()).take(chunks).map(|index| ProvenChunk {
             bytes: std::sync::Arc::clone(&snapshot.chunks()[index]),
-            proof: InclusionProof::of(&leaves, index).expect("the index is in range"),
+            proof: InclusionProof::for_leaf(&leaves, index).expect("the index is in range"),
         });
         Chunks { height: request.height, root: request.root, first: request.first, chunks: chunks.collect() }
     }
@@ -292,7 +297,7 @@ mod tests {
             asked.push(peer.as_u16());
         }
         assert_eq!(asked, [1, 2, 3, 1]);
-        let (of, whole) = transfer.finished().expect("all chunks were received");
+        let (of, whole) = transfer.take_completed_snapshot().expect("all chunks were received");
         assert_eq!((of, whole), (checkpoint(8), snapshot()));
         assert!(transfer.progress().is_none() && transfer.next_request(Millis::ZERO).is_none());
     }
@@ -302,7 +307,7 @@ mod tests {
         let mut transfer = transfer();
         let mut now = Millis::ZERO;
         let (mut asked, mut honest_answers) = (Vec::new(), 0);
-        while transfer.finished().is_none() {
+        while transfer.take_completed_snapshot().is_none() {
             assert!(asked.len() < 20, "{asked:?}");
             let Some((peer, request)) = transfer.next_request(now) else {
                 now = transfer.deadline().expect("an answer is awaited");
@@ -392,10 +397,11 @@ mod tests {
         assert_eq!(target(&transfer), 20, "replica 1's offer still counts");
         let (peer, request) = transfer.next_request(Millis::ZERO).expect("a chunk is missing");
         assert_eq!(peer, ReplicaIndex::new(1));
-        assert!(!transfer.answered(peer, &ChunkRequest { first: 1, ..request }));
-        assert!(!transfer.answered(ReplicaIndex::new(2), &request));
+        assert!(!transfer.record_response_without_chunks(peer, &ChunkRequest { first: 1, ..request }));
+        assert!(!transfer.record_response_without_chunks(ReplicaIndex::new(2), &request));
         assert!(
-            transfer.answered(peer, &request) && !transfer.answered(peer, &request),
+            transfer.record_response_without_chunks(peer, &request)
+                && !transfer.record_response_without_chunks(peer, &request),
             "each request admits one response"
         );
         assert_eq!(transfer.receive_chunks(peer, honest_response(&request, 1)), ChunkResponseOutcome::Yes);

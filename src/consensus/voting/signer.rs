@@ -72,7 +72,7 @@ impl ConsensusSigner {
     /// Signs a vote of `kind` for `block` in `view`.
     pub(crate) fn vote(&mut self, kind: StatementKind, view: View, block: &Block) -> Vote {
         let (height, id) = (block.height(), block.id());
-        let slot = Slot::of(kind, view, height);
+        let slot = Slot::for_statement(kind, view, height);
         let signature = self.sign(kind, slot, &(view, height, id));
         Vote { view, height, block: id, voter: self.me, signature }
     }
@@ -90,7 +90,7 @@ impl ConsensusSigner {
     }
 
     /// Restores the slots that [`Self::export_signed_slots`] returned.
-    pub(crate) fn recover_all(&mut self, newest: Vec<(u8, Slot)>) {
+    pub(crate) fn restore_signed_slots(&mut self, newest: Vec<(u8, Slot)>) {
         for (kind, slot) in newest {
             if let Some(kind) = StatementKind::numbered(kind) {
                 self.recover(kind, slot);
@@ -104,7 +104,7 @@ impl ConsensusSigner {
     /// was lost.
     pub(crate) fn has_unrecorded_vote_in(&self, kind: StatementKind, qc: &QuorumCertificate) -> bool {
         let mine = qc.signatures.iter().any(|(signer, _)| *signer == self.me);
-        mine && self.last_signed_slot(kind) < Slot::of(kind, qc.view, qc.height)
+        mine && self.last_signed_slot(kind) < Slot::for_statement(kind, qc.view, qc.height)
     }
 
     /// Signs this replica's only vote for a checkpoint (rule CONS-K1). Returns `None` if it has already

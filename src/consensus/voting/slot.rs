@@ -24,7 +24,7 @@ impl Slot {
 
     /// Returns the slot for a statement of `kind` about a block at `height` in `view`.
     #[must_use]
-    pub const fn of(kind: StatementKind, view: View, height: Height) -> Self {
+    pub const fn for_statement(kind: StatementKind, view: View, height: Height) -> Self {
         match kind {
             StatementKind::Prepare | StatementKind::Commit => Self { view, height },
             StatementKind::Proposal
@@ -38,5 +38,14 @@ impl Slot {
             | StatementKind::ViewChange
             | StatementKind::NewView => Self::view(view),
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Slot {
+    #[must_use]
+    pub const fn of(kind: StatementKind, view: View, height: Height) -> Self {
+        Self::for_statement(kind, view, height)
     }
 }

@@ -48,7 +48,7 @@ impl VoteCollector {
     }
 
     /// Returns whether this exact vote is already counted, so that a duplicate need not be verified.
-    pub(crate) fn has(&self, vote: &Vote) -> bool {
+    pub(crate) fn contains_vote(&self, vote: &Vote) -> bool {
         self.vote_of(self.slot_of(vote), vote.voter).is_some_and(|known| known == vote)
     }
 
@@ -76,7 +76,7 @@ impl VoteCollector {
     }
 
     const fn slot_of(&self, vote: &Vote) -> Slot {
-        Slot::of(self.kind, vote.view, vote.height)
+        Slot::for_statement(self.kind, vote.view, vote.height)
     }
 }
 
@@ -115,8 +115,8 @@ mod tests {
         assert_eq!(votes.count(vote(0, 7, 5)), TallyOutcome::Added);
         assert_eq!(votes.count(vote(0, 7, 5)), TallyOutcome::Duplicate);
         assert_eq!(votes.count(vote(0, 7, 6)), TallyOutcome::Contradiction);
-        assert!(votes.has(vote(0, 7, 5).get()));
-        assert!(!votes.has(vote(0, 7, 6).get()) && !votes.has(vote(1, 7, 5).get()));
+        assert!(votes.contains_vote(vote(0, 7, 5).get()));
+        assert!(!votes.contains_vote(vote(0, 7, 6).get()) && !votes.contains_vote(vote(1, 7, 5).get()));
         assert_eq!(votes.count(vote(1, 7, 5)), TallyOutcome::Added);
         assert_eq!(votes.count(vote(2, 7, 6)), TallyOutcome::Added);
         assert!(votes.certificate(slot(7)).is_none(), "only two of the three votes have the same height");
@@ -137,6 +137,6 @@ mod tests {
         assert_eq!(votes.len(), 3);
         votes.prune_before(slot(8));
         assert_eq!(votes.len(), 2);
-        assert!(votes.has(vote(1, 8, 6).get()) && !votes.has(vote(0, 7, 5).get()));
+        assert!(votes.contains_vote(vote(1, 8, 6).get()) && !votes.contains_vote(vote(0, 7, 5).get()));
     }
 }

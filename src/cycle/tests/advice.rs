@@ -1,7 +1,7 @@
 //! Tests of advice: the plan that a policy in shadow mode would have issued. All replicas derive and certify
 //! it. It is scored against the metrics, and is never applied.
 
-use super::{CycleTestCluster, FIRST_WINDOW, backlog, cycle_of, genesis};
+use super::{CycleTestCluster, FIRST_WINDOW, backlog, cycle_for_genesis, genesis};
 use quorate_documents::{
     genesis::Genesis,
     policy::{ActionKind as PolicyChange, Policy, PolicyControls},
@@ -33,15 +33,15 @@ fn scores(cluster: &CycleTestCluster, index: usize) -> Vec<(u64, AdviceOutcome)>
 
 /// Windows last ten seconds. The shadow-mode plan is scored on whether the symptom ends within a minute.
 #[test]
-fn advice_stays_pending_until_it_is_scored_and_never_becomes_a_plan() {
+fn a_shadow_plan_stays_pending_until_it_is_scored_and_never_becomes_a_real_plan() {
     let genesis = shadow_genesis(false);
-    let mut cluster = CycleTestCluster::of(&genesis);
+    let mut cluster = CycleTestCluster::from_genesis(&genesis);
     for index in 0..16 {
         let waiting = if (1..9).contains(&index) { 37 } else { 2 };
         assert_eq!(cluster.run_window(FIRST_WINDOW + index, &backlog(waiting)), None);
         if index == 4 {
             let snapshot = cluster.cycles[1].snapshot();
-            cluster.cycles[3] = cycle_of(&genesis, &cluster.committee, 3);
+            cluster.cycles[3] = cycle_for_genesis(&genesis, &cluster.committee, 3);
             cluster.cycles[3].install(&snapshot).expect("it is a state of this cluster");
         }
     }
@@ -54,13 +54,13 @@ fn advice_stays_pending_until_it_is_scored_and_never_becomes_a_plan() {
         assert!(output.certified_plans.is_empty());
         assert_eq!(scores(&cluster, position), [(1, AdviceOutcome::Regretted), (8, AdviceOutcome::Needless)]);
     }
-    let roots: Vec<_> = cluster.cycles.iter().map(super::Cycle::root).collect();
+    let roots: Vec<_> = cluster.cycles.iter().map(super::Cycle::snapshot_root_digest).collect();
     assert!(roots.windows(2).all(|pair| pair[0] == pair[1]), "equal logs give equal state");
 }
 
 #[test]
-fn advice_is_scored_as_unknown_if_the_target_was_changed() {
-    let mut cluster = CycleTestCluster::of(&shadow_genesis(true));
+fn a_shadow_plan_is_scored_as_unknown_if_the_target_was_changed() {
+    let mut cluster = CycleTestCluster::from_genesis(&shadow_genesis(true));
     for index in 0..9 {
         if let Some(plan) =
             cluster.run_window(FIRST_WINDOW + index, &backlog(if index == 0 { 2 } else { 37 }))

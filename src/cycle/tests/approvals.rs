@@ -56,7 +56,7 @@ fn summary(backlog: i64, complaints: i64) -> WindowSummary {
 impl CycleTestCluster {
     /// Returns the target's mode and plan digest in the newest certified head.
     fn newest_head_entry(&mut self) -> (Mode, Digest) {
-        self.endorse(&[0, 1, 2, 3]);
+        self.deliver_endorsements(&[0, 1, 2, 3]);
         let newest = self.outputs[2].certified_heads.iter().max_by_key(|head| head.document().number);
         let line = &newest.expect("heads are certified").document().targets[0];
         (line.mode, line.plan)
@@ -73,13 +73,13 @@ impl CycleTestCluster {
         };
         let envelope = request.sign(&operator_keys()[operator]).to_json();
         self.outputs[0].submitted.push(ControlCommand::OperatorRequest { envelope }.encode());
-        self.order();
+        self.commit_submitted_commands();
     }
 }
 
 #[test]
 fn a_high_risk_plan_requires_two_sources_and_two_operators() {
-    let mut cluster = CycleTestCluster::of(&high_risk_genesis());
+    let mut cluster = CycleTestCluster::from_genesis(&high_risk_genesis());
     assert_eq!(cluster.run_window(FIRST_WINDOW, &summary(2, 2)), None);
     assert_eq!(
         cluster.run_window(FIRST_WINDOW + 1, &summary(37, 2)),
@@ -106,7 +106,7 @@ fn a_high_risk_plan_requires_two_sources_and_two_operators() {
 
 #[test]
 fn an_unapproved_plan_lapses_and_is_replaced() {
-    let mut cluster = CycleTestCluster::of(&high_risk_genesis());
+    let mut cluster = CycleTestCluster::from_genesis(&high_risk_genesis());
     cluster.run_window(FIRST_WINDOW, &summary(2, 2));
     let planned: Vec<u64> = (1..70)
         .filter(|index| cluster.run_window(FIRST_WINDOW + index, &summary(37, 37)).is_some())

@@ -29,7 +29,7 @@ fn planning_stops_for_a_pool_whose_agent_falsely_claims_to_have_applied_a_plan()
         let mut selector = policy.indicator.selector.clone();
         "slots".clone_into(&mut selector.name);
         genesis.targets[0].seen = if is_seen { vec![selector] } else { Vec::new() };
-        let mut cluster = CycleTestCluster::of(&genesis);
+        let mut cluster = CycleTestCluster::from_genesis(&genesis);
         let mut planned = 0;
         for index in 0..40 {
             let waiting = 20 * i64::try_from(index).expect("small");

@@ -19,7 +19,7 @@ fn all_replicas_plan_for_an_approaching_limit_including_one_that_joined_late() {
         }),
         hold: Millis::ZERO,
     };
-    let mut cluster = CycleTestCluster::of(&genesis);
+    let mut cluster = CycleTestCluster::from_genesis(&genesis);
     for index in 0..60 {
         cluster.report(FIRST_WINDOW + index, |position| {
             // One of the four replicas reports a value far past the limit.
@@ -27,7 +27,7 @@ fn all_replicas_plan_for_an_approaching_limit_including_one_that_joined_late() {
         });
     }
     let snapshot = cluster.cycles[1].snapshot();
-    let mut joined = super::cycle_of(&genesis, &cluster.committee, 2);
+    let mut joined = super::cycle_for_genesis(&genesis, &cluster.committee, 2);
     joined.install(&snapshot).expect("a quorum has signed it");
     cluster.cycles[2] = joined;
     for output in &mut cluster.outputs {

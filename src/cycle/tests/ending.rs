@@ -14,7 +14,7 @@ use quorate_types::{Millis, ReplicaIndex, SecretKey};
 
 fn first_root() -> VerifiedRoot {
     let first = Root { genesis: genesis().digest(), ..root() };
-    VerifiedRoot::first(&signed_envelope(ROOT_TYPE, first.to_bytes(), &owner_keys()))
+    VerifiedRoot::verify_first(&signed_envelope(ROOT_TYPE, first.to_bytes(), &owner_keys()))
         .expect("all owners have signed")
 }
 
@@ -34,7 +34,7 @@ fn end_epoch(next: &Root, signers: &[SecretKey]) -> (CycleTestCluster, Checkpoin
     cluster.report(FIRST_WINDOW, |_| backlog(2));
     let envelope = signed_envelope(ROOT_TYPE, next.to_bytes(), &[owner_keys(), replica_keys()].concat());
     cluster.outputs[0].submitted.push(ControlCommand::Root { envelope }.encode());
-    cluster.order();
+    cluster.commit_submitted_commands();
     let base = checkpoint_record(&cluster, signers);
     (cluster, base)
 }
@@ -45,7 +45,7 @@ fn checkpoint_record(cluster: &CycleTestCluster, signers: &[SecretKey]) -> Check
     let checkpoint =
         Checkpoint { height: tip.height, view: tip.view, block: tip.block, state: snapshot.id() };
     CheckpointRecord {
-        checkpoint: StableCheckpoint::signed(&cluster.committee, checkpoint, signers),
+        checkpoint: StableCheckpoint::sign_with_keys(&cluster.committee, checkpoint, signers),
         snapshot,
     }
 }
@@ -54,7 +54,8 @@ fn checkpoint_record(cluster: &CycleTestCluster, signers: &[SecretKey]) -> Check
 fn a_trusted_root_leads_to_the_successor_that_took_effect() {
     let (cluster, base) = end_epoch(&successor_root(0), &replica_keys()[..3]);
     let bytes =
-        borsh::to_vec(&EpochEndProof::of(&base).expect("the checkpoint ends the epoch")).expect("in memory");
+        borsh::to_vec(&EpochEndProof::from_checkpoint_record(&base).expect("the checkpoint ends the epoch"))
+            .expect("in memory");
     let ending: EpochEndProof = borsh::from_slice(&bytes).expect("it was written");
     let root = ending.verify(&first_root()).expect("a quorum has certified it");
     assert_eq!(root.root(), &successor_root(0));
@@ -78,7 +79,7 @@ fn a_trusted_root_leads_to_the_successor_that_took_effect() {
         cycle
     };
     let (one, other) = (begin(0), begin(3));
-    assert_eq!(one.root(), other.root());
+    assert_eq!(one.snapshot_root_digest(), other.snapshot_root_digest());
     assert_eq!(one.state().now(), cluster.cycles[0].state().now());
     assert_eq!(one.state().next_root(), None);
 }
@@ -90,25 +91,30 @@ fn a_root_that_did_not_take_effect_is_rejected_even_if_all_owners_signed_it() {
     // Combine the certificate from one ending with the root from the other.
     let mixed = CheckpointRecord { snapshot: base_of_other.snapshot, ..base_of_one };
     assert_eq!(
-        EpochEndProof::of(&mixed).expect("the proof is well-formed").verify(&first_root()),
+        EpochEndProof::from_checkpoint_record(&mixed)
+            .expect("the proof is well-formed")
+            .verify(&first_root()),
         Err(EndingError::NotAnEnd)
     );
 
     let (_, by_two) = end_epoch(&successor_root(0), &replica_keys()[..2]);
-    let refused = EpochEndProof::of(&by_two).expect("the proof is well-formed").verify(&first_root());
+    let refused = EpochEndProof::from_checkpoint_record(&by_two)
+        .expect("the proof is well-formed")
+        .verify(&first_root());
     assert!(matches!(refused, Err(EndingError::NotCertified { .. })), "{refused:?}");
 
     // Even a quorum of replicas cannot appoint a committee. Only the owners can.
     let forged = signed_envelope(ROOT_TYPE, successor_root(0).to_bytes(), &owner_keys()[..2]);
     let chunk = [b"quorate end\0".to_vec(), borsh::to_vec(&forged).expect("in memory")].concat();
-    let snapshot = StateSnapshot::of_chunks(vec![chunk.into()]).expect("it is small");
+    let snapshot = StateSnapshot::from_chunks(vec![chunk.into()]).expect("it is small");
     let checkpoint = Checkpoint { state: snapshot.id(), ..*by_two.checkpoint.checkpoint() };
     let committee = first_root().committee().clone();
     let base = CheckpointRecord {
-        checkpoint: StableCheckpoint::signed(&committee, checkpoint, &replica_keys()),
+        checkpoint: StableCheckpoint::sign_with_keys(&committee, checkpoint, &replica_keys()),
         snapshot,
     };
-    let refused = EpochEndProof::of(&base).expect("the proof is well-formed").verify(&first_root());
+    let refused =
+        EpochEndProof::from_checkpoint_record(&base).expect("the proof is well-formed").verify(&first_root());
     assert!(matches!(refused, Err(EndingError::Root(RootError::TooFewOwners { .. }))), "{refused:?}");
 }
 
@@ -116,7 +122,7 @@ fn a_root_that_did_not_take_effect_is_rejected_even_if_all_owners_signed_it() {
 fn a_checkpoint_within_an_epoch_does_not_end_it() {
     let mut cluster = CycleTestCluster::in_epoch(&genesis(), first_root().committee().clone());
     cluster.report(FIRST_WINDOW, |_| backlog(2));
-    assert_eq!(EpochEndProof::of(&checkpoint_record(&cluster, &replica_keys())), None);
+    assert_eq!(EpochEndProof::from_checkpoint_record(&checkpoint_record(&cluster, &replica_keys())), None);
 }
 
 #[test]
@@ -136,9 +142,9 @@ fn after_quorum_loss_a_recovery_root_continues_from_the_newest_surviving_state()
         };
         let root = Root { recovery: Some(recovery), ..successor_root(1) };
         let signed = signed_envelope(ROOT_TYPE, root.to_bytes(), &owner_keys()[..3]);
-        let signed = VerifiedRoot::following(first_root().as_predecessor(), &signed)
+        let signed = VerifiedRoot::verify_successor(first_root().as_predecessor(), &signed)
             .expect("enough owners have signed");
-        let next = EpochEndProof::lost(&signed)
+        let next = EpochEndProof::from_recovery_root(&signed)
             .verify(&first_root())
             .expect("the recovery root is a valid successor");
         let origin = next.committee().origin().expect("the epoch has an initial state");
@@ -157,13 +163,13 @@ fn after_quorum_loss_a_recovery_root_continues_from_the_newest_surviving_state()
         assert_eq!(cycle.state().cycle().number(), left.state().cycle().number() + (1 << 32));
         assert_eq!((cycle.state().now(), cycle.state().next_root()), (left.state().now(), None));
         let written = cycle.snapshot();
-        let root = cycle.root();
+        let root = cycle.snapshot_root_digest();
         cycle.install(&written).expect("a new replica also accepts the epoch's later states");
-        assert_eq!(cycle.root(), root, "the cycle number jumps only once");
+        assert_eq!(cycle.snapshot_root_digest(), root, "the cycle number jumps only once");
     }
     // A root that is not a recovery root needs a quorum's certificate.
     let signed = signed_envelope(ROOT_TYPE, successor_root(0).to_bytes(), &owner_keys());
-    let other =
-        VerifiedRoot::following(first_root().as_predecessor(), &signed).expect("all owners have signed");
-    assert_eq!(EpochEndProof::lost(&other).verify(&first_root()), Err(EndingError::NotAnEnd));
+    let other = VerifiedRoot::verify_successor(first_root().as_predecessor(), &signed)
+        .expect("all owners have signed");
+    assert_eq!(EpochEndProof::from_recovery_root(&other).verify(&first_root()), Err(EndingError::NotAnEnd));
 }

@@ -1,7 +1,7 @@
 //! Tests of a policy over two series. All replicas derive the same plans, and use the policy's fallback when
 //! one series disappears.
 
-use super::{CycleTestCluster, FIRST_WINDOW, cycle_of, genesis};
+use super::{CycleTestCluster, FIRST_WINDOW, cycle_for_genesis, genesis};
 use quorate_documents::{
     finding::Symptom,
     genesis::Genesis,
@@ -40,7 +40,7 @@ fn backlog_per_worker_genesis() -> Genesis {
     genesis
 }
 
-fn levels(values: &[(&str, i64)]) -> WindowSummary {
+fn gauge_summary(values: &[(&str, i64)]) -> WindowSummary {
     let series = values.iter().map(|(name, value)| {
         let key = SeriesKey {
             source: SourceId::new("engine").expect("a valid name"),
@@ -56,7 +56,7 @@ fn levels(values: &[(&str, i64)]) -> WindowSummary {
 
 #[test]
 fn a_policy_over_two_series_acts_on_both_and_falls_back_when_one_is_gone() {
-    let mut cluster = CycleTestCluster::of(&backlog_per_worker_genesis());
+    let mut cluster = CycleTestCluster::from_genesis(&backlog_per_worker_genesis());
     let mut tried = Vec::new();
     for index in 0..30 {
         let seen: &[(&str, i64)] = match index {
@@ -65,13 +65,13 @@ fn a_policy_over_two_series_acts_on_both_and_falls_back_when_one_is_gone() {
             4..12 => &[("backlog", 21), ("workers", 7)],
             _ => &[("backlog", 21)],
         };
-        let Some(plan) = cluster.run_window(FIRST_WINDOW + index, &levels(seen)) else { continue };
+        let Some(plan) = cluster.run_window(FIRST_WINDOW + index, &gauge_summary(seen)) else { continue };
         cluster.commit_receipt(&plan, index, ReceiptOutcome::Applied {});
         let DesiredState::Slots { slots } = plan.desired else { panic!("{plan:?} is not for a pool") };
         tried.push((index, slots, plan.reason, plan.verify.op));
         if index == 1 {
             let snapshot = cluster.cycles[1].snapshot();
-            let mut joined = cycle_of(&backlog_per_worker_genesis(), &cluster.committee, 3);
+            let mut joined = cycle_for_genesis(&backlog_per_worker_genesis(), &cluster.committee, 3);
             joined.install(&snapshot).expect("the snapshot is this cluster's");
             cluster.cycles[3] = joined;
         }

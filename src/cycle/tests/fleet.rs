@@ -10,7 +10,7 @@ use quorate_documents::{
 use quorate_knowledge::log::change::FoldChange;
 use quorate_types::{CycleNumber, Millis, TargetId, WindowIndex};
 
-fn fleet(rules: Rules, size: usize) -> Genesis {
+fn fleet_genesis(rules: Rules, size: usize) -> Genesis {
     let one = genesis();
     let id = |nth: usize| TargetId::new(format!("pool/{nth:04}")).expect("a valid name");
     let target = |nth| Target { id: id(nth), ..one.targets[0].clone() };
@@ -29,9 +29,9 @@ fn fleet(rules: Rules, size: usize) -> Genesis {
 /// Triggers a plan for every target and commits all plans in one block. Returns the heads before and after
 /// that block.
 fn heads_before_and_after_plans(genesis: &Genesis) -> (Vec<Head>, Vec<Head>) {
-    let mut cluster = CycleTestCluster::of(genesis);
+    let mut cluster = CycleTestCluster::from_genesis(genesis);
     let heads = |cluster: &mut CycleTestCluster| -> Vec<Head> {
-        cluster.endorse(&[0, 1, 2]);
+        cluster.deliver_endorsements(&[0, 1, 2]);
         cluster.outputs[0].certified_heads.drain(..).map(|head| head.document().clone()).collect()
     };
     cluster.report(FIRST_WINDOW, |_| backlog(2));
@@ -39,9 +39,9 @@ fn heads_before_and_after_plans(genesis: &Genesis) -> (Vec<Head>, Vec<Head>) {
     cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
     let before = heads(&mut cluster);
     cluster.cycles[0].tick(WindowIndex::new(FIRST_WINDOW + 1).close(WINDOW).plus(Millis::from_secs(9)));
-    cluster.collect(0);
+    cluster.collect_outputs(0);
     cluster.outputs[1..].iter_mut().for_each(|output| output.submitted.clear());
-    cluster.order();
+    cluster.commit_submitted_commands();
     for output in &cluster.outputs {
         let logged = output.changes.iter().filter(|change| matches!(change, FoldChange::PlanLogged(_)));
         assert_eq!((logged.count(), output.alarms.as_slice()), (genesis.targets.len(), &[][..]));
@@ -56,7 +56,7 @@ fn each_plan_in_a_block_increments_the_head_number_and_only_the_newest_head_is_s
     template.action.as_mut().expect("it acts").target =
         TargetId::new(ForEach::OWN_TARGET).expect("a valid name");
     // Three shards, with more plans than the capacity used for a small cluster.
-    let genesis = fleet(Rules::Two, 520).with_policies(&[template]).expect("it fits");
+    let genesis = fleet_genesis(Rules::Two, 520).with_policies(&[template]).expect("it fits");
     let (before, after) = heads_before_and_after_plans(&genesis);
     assert_eq!((before.len(), after.len()), (3, 3));
     for (before, after) in before.iter().zip(&after) {
@@ -70,6 +70,6 @@ fn each_plan_in_a_block_increments_the_head_number_and_only_the_newest_head_is_s
 
 #[test]
 fn under_rules_1_every_plan_gets_a_separate_head() {
-    let (_, after) = heads_before_and_after_plans(&fleet(Rules::One, 3));
+    let (_, after) = heads_before_and_after_plans(&fleet_genesis(Rules::One, 3));
     assert_eq!(after.iter().map(|head| head.log_size).collect::<Vec<_>>(), [1, 2, 3]);
 }

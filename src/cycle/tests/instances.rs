@@ -3,7 +3,7 @@
 
 mod observed;
 
-use super::{CycleTestCluster, FIRST_WINDOW, cycle_of};
+use super::{CycleTestCluster, FIRST_WINDOW, cycle_for_genesis};
 use quorate_config::{GenesisDefaults, PolicyFile};
 use quorate_documents::{
     fixtures::{agent_key, operator_keys, receipt, signed_envelope},
@@ -53,9 +53,9 @@ struct DagFleetFixture {
 }
 
 impl DagFleetFixture {
-    fn of(genesis: &Genesis) -> Self {
+    fn from_genesis(genesis: &Genesis) -> Self {
         let mut fleet = Self {
-            cluster: CycleTestCluster::of(genesis),
+            cluster: CycleTestCluster::from_genesis(genesis),
             window: FIRST_WINDOW,
             counter: 0,
             is_agent_down: false,
@@ -66,7 +66,7 @@ impl DagFleetFixture {
 
     /// Runs one window in which each listed DAG has the given number of failed runs. Returns the plans that
     /// were logged.
-    fn fail(&mut self, failures: &[(&str, i64)]) -> Vec<String> {
+    fn run_window_with_failures(&mut self, failures: &[(&str, i64)]) -> Vec<String> {
         let series = |(dag, tasks): &(&str, i64)| {
             let attributes = [("dag_id", *dag), ("run_type", "scheduled")];
             let key = SeriesKey {
@@ -91,15 +91,15 @@ impl DagFleetFixture {
                 &UnseenSources::default(),
                 close.plus(Millis::from_secs(2)),
             );
-            cluster.collect(index);
+            cluster.collect_outputs(index);
         }
-        cluster.order();
-        cluster.endorse(&[0, 1, 2, 3]);
+        cluster.commit_submitted_commands();
+        cluster.deliver_endorsements(&[0, 1, 2, 3]);
         for index in 0..4 {
             cluster.cycles[index].tick(close.plus(Millis::from_secs(9)));
-            cluster.collect(index);
+            cluster.collect_outputs(index);
         }
-        cluster.order();
+        cluster.commit_submitted_commands();
         self.window += 1;
         let logged = |change: &FoldChange| {
             if let FoldChange::PlanLogged(plan) = change { Some(plan.document().clone()) } else { None }
@@ -113,7 +113,7 @@ impl DagFleetFixture {
     }
 
     fn run_idle_windows(&mut self, windows: u64) {
-        (0..windows).for_each(|_| assert_eq!(self.fail(&[]), NONE));
+        (0..windows).for_each(|_| assert_eq!(self.run_window_with_failures(&[]), NONE));
     }
 
     fn commit_receipt(&mut self, plan: &Plan, outcome: ReceiptOutcome) {
@@ -134,14 +134,14 @@ impl DagFleetFixture {
             counter: self.counter,
             ..receipt()
         };
-        self.order(ControlCommand::Receipt {
+        self.commit_command(ControlCommand::Receipt {
             envelope: signed_envelope(RECEIPT_TYPE, receipt.to_bytes(), &[agent_key()]),
         });
     }
 
-    fn order(&mut self, command: ControlCommand) {
+    fn commit_command(&mut self, command: ControlCommand) {
         self.cluster.outputs[0].submitted.push(command.encode());
-        self.cluster.order();
+        self.cluster.commit_submitted_commands();
     }
 
     /// Returns a time in the open window that is later than every time returned before.
@@ -156,19 +156,19 @@ impl DagFleetFixture {
     }
 
     /// Makes these operators sign a change to the policies and targets in `wanted`.
-    fn sign(&mut self, operators: &[usize], wanted: &Genesis) {
+    fn sign_policy_change(&mut self, operators: &[usize], wanted: &Genesis) {
         let in_force = self.current_genesis();
         let action = OperatorAction::ChangePolicies {
             in_force: in_force.policies_digest(),
-            policies: PolicyList::between(&in_force.declared(), &wanted.declared()),
-            targets: TargetChange::between(&in_force.targets, &wanted.targets),
+            policies: PolicyList::from_difference(&in_force.declared_policies(), &wanted.declared_policies()),
+            targets: TargetChange::from_difference(&in_force.targets, &wanted.targets),
             sources: None,
             times: None,
         };
-        self.request(operators, action);
+        self.commit_operator_request(operators, action);
     }
 
-    fn request(&mut self, operators: &[usize], request: OperatorAction) {
+    fn commit_operator_request(&mut self, operators: &[usize], request: OperatorAction) {
         self.counter += 1;
         let committee = &self.cluster.committee;
         let request = OperatorRequest {
@@ -181,7 +181,7 @@ impl DagFleetFixture {
         };
         for operator in operators {
             let envelope = request.sign(&operator_keys()[*operator]).to_json();
-            self.order(ControlCommand::OperatorRequest { envelope });
+            self.commit_command(ControlCommand::OperatorRequest { envelope });
         }
     }
 }
@@ -191,15 +191,19 @@ const NONE: [&str; 0] = [];
 #[test]
 fn the_example_pauses_the_dag_that_fails_three_times_in_half_an_hour_and_leaves_it_paused() {
     let mut fleet =
-        DagFleetFixture::of(&genesis(&format!("{EXAMPLE}[cycle]\nwindow = '2m'"), "often rarely"));
+        DagFleetFixture::from_genesis(&genesis(&format!("{EXAMPLE}[cycle]\nwindow = '2m'"), "often rarely"));
     for _ in 0..2 {
-        assert_eq!(fleet.fail(&[("often", 1), ("rarely", 1)]), NONE);
+        assert_eq!(fleet.run_window_with_failures(&[("often", 1), ("rarely", 1)]), NONE);
         fleet.run_idle_windows(5);
     }
-    assert_eq!(fleet.fail(&[("often", 1)]), ["airflow/dag/often paused"]);
-    assert_eq!(fleet.fail(&[("often", 5)]), NONE, "tasks that were already running still fail");
+    assert_eq!(fleet.run_window_with_failures(&[("often", 1)]), ["airflow/dag/often paused"]);
+    assert_eq!(
+        fleet.run_window_with_failures(&[("often", 5)]),
+        NONE,
+        "tasks that were already running still fail"
+    );
     fleet.run_idle_windows(1);
-    assert_eq!(fleet.fail(&[("rarely", 1)]), NONE, "its first failure is 30 minutes old");
+    assert_eq!(fleet.run_window_with_failures(&[("rarely", 1)]), NONE, "its first failure is 30 minutes old");
     fleet.run_idle_windows(20);
     let effect = |change: &FoldChange| {
         if let FoldChange::EffectSettled { effect, .. } = change { Some(*effect) } else { None }
@@ -211,51 +215,55 @@ fn the_example_pauses_the_dag_that_fails_three_times_in_half_an_hour_and_leaves_
 }
 
 #[test]
-fn counts_survive_target_changes_and_a_restart_and_a_shadow_target_gets_advice() {
+fn failure_counts_survive_target_changes_and_a_restart_and_a_shadow_target_gets_a_shadow_plan() {
     let created = genesis(EXAMPLE, "gone stays");
-    let mut fleet = DagFleetFixture::of(&created);
-    assert_eq!(fleet.fail(&[("gone", 1), ("stays", 2)]), NONE);
-    fleet.sign(&[0, 1], &genesis(EXAMPLE, "added? also stays"));
+    let mut fleet = DagFleetFixture::from_genesis(&created);
+    assert_eq!(fleet.run_window_with_failures(&[("gone", 1), ("stays", 2)]), NONE);
+    fleet.sign_policy_change(&[0, 1], &genesis(EXAMPLE, "added? also stays"));
     for index in 0..4 {
-        let mut restarted = cycle_of(&created, &fleet.cluster.committee, index);
+        let mut restarted = cycle_for_genesis(&created, &fleet.cluster.committee, index);
         restarted.install(&fleet.cluster.cycles[3].snapshot()).expect("it is this cluster's");
         fleet.cluster.cycles[usize::from(index)] = restarted;
     }
     assert_eq!(
-        fleet.fail(&[("added", 3), ("also", 2), ("gone", 9), ("stays", 1)]),
+        fleet.run_window_with_failures(&[("added", 3), ("also", 2), ("gone", 9), ("stays", 1)]),
         ["airflow/dag/stays paused"]
     );
     let advised: Vec<_> =
         fleet.cluster.outputs[0].certified_advice.iter().map(|(policy, _)| policy).collect();
     assert_eq!(advised, ["keeps-failing@airflow/dag/added"]);
     let acting = genesis(EXAMPLE, "added also stays");
-    fleet.sign(&[0], &acting);
-    assert_eq!(fleet.fail(&[]), NONE, "its owner alone cannot take it out of shadow mode");
-    fleet.sign(&[1], &acting);
+    fleet.sign_policy_change(&[0], &acting);
     assert_eq!(
-        fleet.fail(&[]),
+        fleet.run_window_with_failures(&[]),
+        NONE,
+        "its owner alone cannot take it out of shadow mode"
+    );
+    fleet.sign_policy_change(&[1], &acting);
+    assert_eq!(
+        fleet.run_window_with_failures(&[]),
         ["airflow/dag/added paused"],
         "another instance's cooldown does not apply to it"
     );
 }
 
 #[test]
-fn a_signature_for_a_template_does_not_count_for_more_targets_than_its_signer_saw() {
-    let mut fleet = DagFleetFixture::of(&genesis("", "a"));
-    fleet.sign(&[2], &genesis(EXAMPLE, "a"));
-    fleet.sign(&[0, 1], &genesis("", "a b"));
-    fleet.sign(&[0], &genesis(EXAMPLE, "a b"));
+fn an_operators_signature_for_a_template_does_not_cover_targets_added_later() {
+    let mut fleet = DagFleetFixture::from_genesis(&genesis("", "a"));
+    fleet.sign_policy_change(&[2], &genesis(EXAMPLE, "a"));
+    fleet.sign_policy_change(&[0, 1], &genesis("", "a b"));
+    fleet.sign_policy_change(&[0], &genesis(EXAMPLE, "a b"));
     assert_eq!(fleet.current_genesis().policies.len(), 0);
-    fleet.sign(&[2], &genesis(EXAMPLE, "a b"));
+    fleet.sign_policy_change(&[2], &genesis(EXAMPLE, "a b"));
     assert_eq!(fleet.current_genesis().policies.len(), 2);
 }
 
 #[test]
 fn replicas_refuse_a_target_that_a_template_does_not_fit() {
-    let mut fleet = DagFleetFixture::of(&genesis(EXAMPLE, "a"));
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(EXAMPLE, "a"));
     let mut wanted = genesis(EXAMPLE, "a b");
     wanted.targets[1].kind = quorate_documents::policy::TargetKind::Notice;
-    fleet.sign(&[0, 1], &wanted);
+    fleet.sign_policy_change(&[0, 1], &wanted);
     let Some(FoldChange::OperatorRequestRefused { why, .. }) = fleet.cluster.outputs[0].changes.last() else {
         panic!("the request was accepted")
     };
@@ -268,8 +276,9 @@ fn two_templates_make_one_plan_per_target_and_each_instance_notifies_once() {
         then = { target = 'people', notify = true, cooldown = '0s', risk = 'low', mode = 'act' }\n\
         [[target]]\nid = 'people'\nnotice = true\ncooldown = '0s'\nplans_per_hour = 20";
     let policies = [EXAMPLE, &EXAMPLE.replace("keeps-failing", "again"), tell].concat();
-    let mut fleet = DagFleetFixture::of(&genesis(&policies, "a b c"));
-    let plans = [fleet.fail(&[("a", 3), ("c", 3)]), fleet.fail(&[])].concat();
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(&policies, "a b c"));
+    let plans =
+        [fleet.run_window_with_failures(&[("a", 3), ("c", 3)]), fleet.run_window_with_failures(&[])].concat();
     assert_eq!(plans[..2], ["airflow/dag/a paused", "airflow/dag/c paused"]);
     assert!(plans[2].contains("tell:airflow/dag/a") && plans[3].contains("tell:airflow/dag/c"), "{plans:?}");
     fleet.run_idle_windows(3);
@@ -278,8 +287,8 @@ fn two_templates_make_one_plan_per_target_and_each_instance_notifies_once() {
 #[test]
 fn when_all_dags_fail_only_the_fraction_that_the_template_allows_is_paused() {
     let half = EXAMPLE.replace("dag/*", "dag/a*") + "changing_at_once = 0.5";
-    let mut fleet = DagFleetFixture::of(&genesis(&half, "a1 a2 a3 a4 b c d e"));
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(&half, "a1 a2 a3 a4 b c d e"));
     let all = ["a1", "a2", "a3", "a4", "b"].map(|dag| (dag, 3));
-    assert_eq!(fleet.fail(&all), ["airflow/dag/a1 paused", "airflow/dag/a2 paused"]);
-    assert_eq!(fleet.fail(&all), NONE);
+    assert_eq!(fleet.run_window_with_failures(&all), ["airflow/dag/a1 paused", "airflow/dag/a2 paused"]);
+    assert_eq!(fleet.run_window_with_failures(&all), NONE);
 }

@@ -1,6 +1,6 @@
 //! Tests of policy changes while a symptom is active.
 
-use super::{CycleTestCluster, FIRST_WINDOW, backlog, cycle_of, genesis};
+use super::{CycleTestCluster, FIRST_WINDOW, backlog, cycle_for_genesis, genesis};
 use quorate_documents::{
     fixtures::{finding_policy, operator_keys},
     genesis::{Genesis, policies_digest},
@@ -25,7 +25,7 @@ impl CycleTestCluster {
     /// Makes operators of two owners sign a change to these policies, and commits both requests.
     fn change_policies(&mut self, counter: u64, wanted: &[Policy]) {
         let in_force = self.cycles[1].state().genesis().policies.clone();
-        let policies = PolicyList::between(&in_force, wanted);
+        let policies = PolicyList::from_difference(&in_force, wanted);
         for key in &operator_keys()[..2] {
             let request = OperatorRequest {
                 v: 1,
@@ -44,7 +44,7 @@ impl CycleTestCluster {
             let envelope = request.sign(key).to_json();
             self.outputs[0].submitted.push(ControlCommand::OperatorRequest { envelope }.encode());
         }
-        self.order();
+        self.commit_submitted_commands();
         let reported = |change: &FoldChange| matches!(change, FoldChange::PoliciesChanged(change) if change.after == wanted);
         assert!(self.outputs.iter().all(|output| output.changes.iter().any(reported)));
     }
@@ -52,16 +52,16 @@ impl CycleTestCluster {
 
 #[test]
 fn a_symptom_persists_when_its_policy_is_reordered_and_restarts_when_it_is_edited() {
-    let mut cluster = CycleTestCluster::of(&two_window_hold_genesis());
+    let mut cluster = CycleTestCluster::from_genesis(&two_window_hold_genesis());
     assert_eq!(cluster.run_window(FIRST_WINDOW, &backlog(2)), None);
     assert_eq!(cluster.run_window(FIRST_WINDOW + 1, &backlog(37)), None);
     let kept = two_window_hold_genesis().policies[0].clone();
     cluster.change_policies(1, &[finding_policy("waiting"), kept.clone()]);
     // A replica restored from a snapshot uses the current policies, even though it was created with different
     // ones.
-    let mut joined = cycle_of(&two_window_hold_genesis(), &cluster.committee, 0);
+    let mut joined = cycle_for_genesis(&two_window_hold_genesis(), &cluster.committee, 0);
     joined.install(&cluster.cycles[1].snapshot()).expect("it is this cluster's");
-    assert_eq!(joined.root(), cluster.cycles[1].root());
+    assert_eq!(joined.snapshot_root_digest(), cluster.cycles[1].snapshot_root_digest());
     cluster.cycles[0] = joined;
     assert_eq!(cluster.run_window(FIRST_WINDOW + 2, &backlog(37)), None);
     let plan = cluster.run_window(FIRST_WINDOW + 3, &backlog(37)).expect("it has lasted for two windows");
@@ -85,7 +85,7 @@ fn a_certified_plan_is_not_logged_if_its_policy_was_removed() {
     let mut cluster = CycleTestCluster::new();
     cluster.report(FIRST_WINDOW, |_| backlog(2));
     cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
-    cluster.endorse(&[0, 1, 2, 3]);
+    cluster.deliver_endorsements(&[0, 1, 2, 3]);
     assert!(cluster.outputs.iter().all(|output| output.certified_plans.len() == 1));
     // Hold back the submitted certificates so that the policy change is committed first.
     let certificates: Vec<_> =
@@ -97,9 +97,9 @@ fn a_certified_plan_is_not_logged_if_its_policy_was_removed() {
     let late = UnixMillis::new((FIRST_WINDOW + 2) * 10_000 + 4_000);
     for index in 0..4 {
         cluster.cycles[index].tick(late);
-        cluster.collect(index);
+        cluster.collect_outputs(index);
     }
-    cluster.order();
+    cluster.commit_submitted_commands();
     for output in &cluster.outputs {
         let count =
             |wanted: fn(&FoldChange) -> bool| output.changes.iter().filter(|change| wanted(change)).count();

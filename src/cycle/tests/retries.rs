@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{CycleTestCluster, FIRST_WINDOW, WINDOW, cycle_of, genesis};
+use super::{CycleTestCluster, FIRST_WINDOW, WINDOW, cycle_for_genesis, genesis};
 use quorate_documents::{
     genesis::Genesis,
     observation::{SeriesKey, SeriesSummary, WindowSummary},
@@ -35,7 +35,7 @@ fn retry_genesis() -> Genesis {
 }
 
 /// Returns a window summary in which the failure counter increased by `tasks`.
-fn failed(tasks: i64) -> WindowSummary {
+fn summary_with_failed_tasks(tasks: i64) -> WindowSummary {
     let key = SeriesKey {
         source: SourceId::new("engine").expect("a valid name"),
         name: "failed".to_owned(),
@@ -53,24 +53,25 @@ fn retried_period(plan: &Plan) -> (UnixMillis, UnixMillis) {
 
 #[test]
 fn a_failure_during_the_cooldown_is_retried_when_it_ends_even_without_new_failures() {
-    let mut cluster = CycleTestCluster::of(&retry_genesis());
-    assert_eq!(cluster.run_window(FIRST_WINDOW, &failed(0)), None);
-    let first = cluster.run_window(FIRST_WINDOW + 1, &failed(2)).expect("two tasks failed");
+    let mut cluster = CycleTestCluster::from_genesis(&retry_genesis());
+    assert_eq!(cluster.run_window(FIRST_WINDOW, &summary_with_failed_tasks(0)), None);
+    let first =
+        cluster.run_window(FIRST_WINDOW + 1, &summary_with_failed_tasks(2)).expect("two tasks failed");
     cluster.commit_receipt(&first, 1, ReceiptOutcome::Applied {});
     assert_eq!(
-        cluster.run_window(FIRST_WINDOW + 2, &failed(1)),
+        cluster.run_window(FIRST_WINDOW + 2, &summary_with_failed_tasks(1)),
         None,
         "one more task failed, but the policy is in cooldown"
     );
-    assert_eq!(cluster.run_window(FIRST_WINDOW + 3, &failed(0)), None);
+    assert_eq!(cluster.run_window(FIRST_WINDOW + 3, &summary_with_failed_tasks(0)), None);
     // A replica restored from a snapshot also has the outstanding failure.
     let snapshot = cluster.cycles[1].snapshot();
-    let mut joined = cycle_of(&retry_genesis(), &cluster.committee, 0);
+    let mut joined = cycle_for_genesis(&retry_genesis(), &cluster.committee, 0);
     joined.install(&snapshot).expect("it is this cluster's");
     cluster.cycles[0] = joined;
     let mut plans = Vec::new();
     for index in FIRST_WINDOW + 4..FIRST_WINDOW + 30 {
-        let Some(plan) = cluster.run_window(index, &failed(0)) else { continue };
+        let Some(plan) = cluster.run_window(index, &summary_with_failed_tasks(0)) else { continue };
         // The agent fails to apply the second plan, so the retry is still outstanding.
         let outcome = match plans.len() {
             0 => ReceiptOutcome::Refused { why: Refusal::TargetFailed },

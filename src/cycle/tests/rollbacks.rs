@@ -48,7 +48,8 @@ fn a_harmful_plan_is_rolled_back_and_its_policys_cooldown_doubles() {
 fn count_rollback_attempts(answers: &[&[ReceiptOutcome]]) -> usize {
     let mut genesis = genesis();
     genesis.targets[0].plans_per_hour = 10;
-    let (mut cluster, mut counters, mut reasons) = (CycleTestCluster::of(&genesis), 1.., Vec::new());
+    let (mut cluster, mut counters, mut reasons) =
+        (CycleTestCluster::from_genesis(&genesis), 1.., Vec::new());
     for index in 0..60 {
         let Some(plan) =
             cluster.run_window(FIRST_WINDOW + index, &backlog(20 * i64::try_from(index).expect("small")))

@@ -16,7 +16,7 @@ use std::{
 use super::{
     error::{PostgresError, io_error},
     processes::DataLifetime,
-    programs::{Binaries, run, tail},
+    programs::{Binaries, last_output_lines, run},
     server::{PREDECESSOR_TIMEOUT, START_POLL, SUPERUSER},
     user::ServerUser,
 };
@@ -43,7 +43,7 @@ pub(super) struct Locks {
 impl Locks {
     /// Returns a duplicate of the `workers` lock file for a child process to inherit, so that the lock is
     /// held until that process exits.
-    pub(super) fn for_worker(&self) -> Result<Stdio, PostgresError> {
+    pub(super) fn clone_worker_lock(&self) -> Result<Stdio, PostgresError> {
         let file = self.workers.try_clone().map_err(io_error("open", Path::new("workers.lock")))?;
         Ok(file.into())
     }
@@ -149,7 +149,7 @@ impl PostgresDirectory {
             .args(["--data-checksums", "--no-instructions", "--pgdata"])
             .arg(&unfinished)
             // `initdb` does not read its input. Passing the lock keeps it held if this process dies first.
-            .stdin(locks.for_worker()?);
+            .stdin(locks.clone_worker_lock()?);
         if lifetime == DataLifetime::Temporary {
             command.arg("--no-sync");
         }
@@ -202,7 +202,7 @@ impl PostgresDirectory {
     }
 
     pub(super) fn log_tail(&self) -> String {
-        tail(&fs::read(self.log_path()).unwrap_or_default())
+        last_output_lines(&fs::read(self.log_path()).unwrap_or_default())
     }
 }
 

@@ -64,7 +64,7 @@ impl Processes {
             .args([&binaries.program("pg_ctl"), &directory.cluster, &directory.socket])
             .arg(removed)
             .stdin(Stdio::piped())
-            .stdout(locks.for_worker()?)
+            .stdout(locks.clone_worker_lock()?)
             .stderr(Stdio::null())
             .spawn()
             .map_err(io_error("run", Path::new("/bin/sh")))?;

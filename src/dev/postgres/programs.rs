@@ -62,10 +62,10 @@ pub(super) async fn run(program: &'static str, command: Command) -> Result<(), P
         return Ok(());
     }
     let text = [output.stdout, output.stderr].concat();
-    Err(PostgresError::Failed { program, status: output.status, output: tail(&text) })
+    Err(PostgresError::Failed { program, status: output.status, output: last_output_lines(&text) })
 }
 
-pub(super) fn tail(bytes: &[u8]) -> String {
+pub(super) fn last_output_lines(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
     lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("; ")
@@ -73,13 +73,13 @@ pub(super) fn tail(bytes: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::tail;
+    use super::last_output_lines;
 
     #[test]
     fn an_error_includes_the_last_lines_of_the_output() {
         let output: String = (1..=20).map(|line| format!("line {line}\n\n")).collect();
-        assert_eq!(tail(output.as_bytes()).split("; ").count(), 8);
-        assert!(tail(output.as_bytes()).ends_with("line 20"));
-        assert_eq!(tail(b""), "");
+        assert_eq!(last_output_lines(output.as_bytes()).split("; ").count(), 8);
+        assert!(last_output_lines(output.as_bytes()).ends_with("line 20"));
+        assert_eq!(last_output_lines(b""), "");
     }
 }

@@ -161,7 +161,7 @@ impl PrivatePostgres {
     }
 
     /// Returns the server's exit status as text, or `None` if it is still running.
-    pub fn has_ended(&mut self) -> Option<String> {
+    pub fn exit_status(&mut self) -> Option<String> {
         self.processes.server_status().map(|status| status.to_string())
     }
 
@@ -188,6 +188,14 @@ impl PrivatePostgres {
 
 fn percent_encoded(bytes: &[u8]) -> String {
     percent_encode(bytes, NON_ALPHANUMERIC).to_string()
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl PrivatePostgres {
+    pub fn has_ended(&mut self) -> Option<String> {
+        self.exit_status()
+    }
 }
 
 #[cfg(test)]

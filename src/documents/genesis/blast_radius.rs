@@ -50,10 +50,11 @@ impl ChangingTargets {
         position: usize,
     ) -> Option<(usize, usize)> {
         let all = (self.target_indices.len(), self.target_count);
-        let set = genesis.template_for(policy).filter(|set| set.policy.acts_on_each()).and_then(|set| {
-            let index = genesis.templates().iter().position(|template| template.places == set.places)?;
-            Some((*self.by_template.get(index)?, set.targets.len()))
-        });
+        let set =
+            genesis.template_for(policy).filter(|set| set.policy.acts_on_each_target()).and_then(|set| {
+                let index = genesis.templates().iter().position(|template| template.places == set.places)?;
+                Some((*self.by_template.get(index)?, set.targets.len()))
+            });
         let own = policy.action.as_ref().and_then(|action| action.controls.changing_milli);
         let shares = [(all, Some(genesis.parameters.changing_milli)), (set.unwrap_or(all), own)];
         let limits = shares.into_iter().filter_map(|((changing, targets), milli)| {

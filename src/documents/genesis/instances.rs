@@ -49,14 +49,18 @@ impl Template {
     pub(super) fn check_faults(&self, faults: &[(&TargetId, String)]) -> Result<(), GenesisError> {
         let Some((_, why)) = faults.first() else { return Ok(()) };
         let alike: Vec<_> = faults.iter().filter(|(_, other)| other == why).map(|(id, _)| id).collect();
-        let targets =
-            format!("{} of its {} targets ({})", alike.len(), self.targets.len(), some_names(&alike));
+        let targets = format!(
+            "{} of its {} targets ({})",
+            alike.len(),
+            self.targets.len(),
+            format_truncated_names(&alike)
+        );
         Err(GenesisError::Instances { name: self.policy.name.clone(), targets, why: why.clone() })
     }
 }
 
 /// Formats the first five names, followed by a count of the rest.
-pub fn some_names(names: impl IntoIterator<Item = impl ToString>) -> String {
+pub fn format_truncated_names(names: impl IntoIterator<Item = impl ToString>) -> String {
     let mut names = names.into_iter();
     let first: Vec<String> = names.by_ref().take(MAX_LISTED_NAMES).map(|name| name.to_string()).collect();
     match names.count() {
@@ -95,7 +99,7 @@ impl Genesis {
                 continue;
             };
             for_each.check().map_err(|why| GenesisError::Policy { name: policy.name.clone(), why })?;
-            let covers = for_each.covers();
+            let covers = for_each.target_matcher();
             let is_covered = |target: &Target| target.kind != TargetKind::Removed && covers(&target.id);
             let indices = genesis.instances.by_name.iter().copied();
             let targets: Vec<usize> = indices.filter(|index| is_covered(&genesis.targets[*index])).collect();
@@ -122,7 +126,7 @@ impl Genesis {
 
     /// Returns the policies as operators declared them, with templates instead of their instances.
     #[must_use]
-    pub fn declared(&self) -> Vec<Policy> {
+    pub fn declared_policies(&self) -> Vec<Policy> {
         self.declarations().map(|(policy, _)| policy.clone()).collect()
     }
 
@@ -191,6 +195,11 @@ impl Genesis {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl Genesis {
+    #[must_use]
+    pub fn declared(&self) -> Vec<Policy> {
+        self.declared_policies()
+    }
+
     #[must_use]
     pub fn set_of(&self, policy: &Policy) -> Option<&Template> {
         self.template_for(policy)

@@ -31,7 +31,7 @@ impl Genesis {
     /// # Errors
     /// Returns the first [`GenesisError`].
     pub fn check_policies(&self) -> Result<(), GenesisError> {
-        let policies = &self.declared();
+        let policies = &self.declared_policies();
         let bytes = borsh::object_length(policies).unwrap_or(usize::MAX);
         for (what, got, most) in
             [("policies", policies.len(), MAX_POLICIES), ("bytes of policies", bytes, MAX_POLICIES_BYTES)]
@@ -48,7 +48,7 @@ impl Genesis {
     /// that they depend on.
     fn check_instances(&self, template: &Template) -> Result<(), GenesisError> {
         let fault = |instance: &Policy| {
-            if let Some(missing) = instance.relies_on().find(|name| self.policy(name).is_none()) {
+            if let Some(missing) = instance.policy_dependencies().find(|name| self.policy(name).is_none()) {
                 let other = split_instance_name(missing).map_or(missing, |(template, _)| template);
                 return Some(format!("it depends on policy {other}, which does not cover these targets"));
             }
@@ -81,7 +81,7 @@ impl ActionKind {
     /// Returns the most permissive target kind that this action applies to. A policy with `for_each` is
     /// validated against it, even if the policy currently covers no targets.
     #[must_use]
-    pub fn widest_target(self, fallback: Option<Self>) -> TargetKind {
+    pub fn most_permissive_target_kind(self, fallback: Option<Self>) -> TargetKind {
         match self {
             Self::AddSlots(_) | Self::SetSlots(_) | Self::Scale => {
                 TargetKind::Pool { initial: 0, min: 0, max: u32::MAX, max_step: u32::MAX }
@@ -103,7 +103,7 @@ impl ActionKind {
 ///
 /// # Errors
 /// Returns a message that describes the conflicting settings.
-pub fn check_over(policy: &Policy) -> Result<(), &'static str> {
+pub fn check_over_period(policy: &Policy) -> Result<(), &'static str> {
     if matches!(policy.condition, Condition::Inactivity { .. })
         && policy.indicator.statistic != Statistic::Increase
     {
@@ -123,7 +123,9 @@ pub fn check_over(policy: &Policy) -> Result<(), &'static str> {
     if over == Millis::ZERO || over > MAX_OVER_PERIOD {
         return Err("`over` must be more than 0 and at most 31 days");
     }
-    if policy.is_judged() && policy.action.as_ref().is_some_and(|action| action.verify_within < over) {
+    if policy.evaluates_plan_effects()
+        && policy.action.as_ref().is_some_and(|action| action.verify_within < over)
+    {
         return Err(
             "`verify_within` must be at least `over`; otherwise events from before a plan would count \
              against it",
@@ -140,7 +142,7 @@ fn check_templates(genesis: &Genesis, policy: &Policy) -> Result<(), &'static st
     }
     match (&policy.for_each, &policy.condition) {
         (Some(_), Condition::Conservation { .. }) => Err("a conservation check cannot use `for_each`"),
-        (None, _) if policy.relies_on().any(is_template) => {
+        (None, _) if policy.policy_dependencies().any(is_template) => {
             Err("the policy depends on a policy with `for_each`, so it needs `for_each` too to determine \
                  which target's instance of that policy to use")
         }
@@ -163,7 +165,7 @@ fn check_policy(genesis: &Genesis, policies: &[Policy], index: usize) -> Result<
     check_capacity(policy).map_err(refused)?;
     check_detection(policy).map_err(refused)?;
     check_rules(genesis.rules, policy).map_err(refused)?;
-    check_over(policy).map_err(refused)?;
+    check_over_period(policy).map_err(refused)?;
     check_templates(genesis, policy).map_err(refused)?;
     check_conservation(policy, &genesis.parameters).map_err(refused)?;
     check_expression(policies, index).map_err(refused)?;
@@ -173,9 +175,11 @@ fn check_policy(genesis: &Genesis, policies: &[Policy], index: usize) -> Result<
     }
     check_fallback(policy).map_err(refused)?;
     if let Some(action) = &policy.action {
-        let widest = action.change.widest_target(action.controls.fallback.map(|fallback| fallback.change));
+        let widest = action
+            .change
+            .most_permissive_target_kind(action.controls.fallback.map(|fallback| fallback.change));
         let named = genesis.target(&action.target).map(|target| &target.kind);
-        let kind = if policy.acts_on_each() { Some(&widest) } else { named };
+        let kind = if policy.acts_on_each_target() { Some(&widest) } else { named };
         let kind = kind.ok_or_else(|| GenesisError::UnknownTarget {
             policy: policy.name.clone(),
             target: action.target.clone(),
@@ -278,7 +282,7 @@ pub fn check_witness(policy: &Policy, witness: &Policy) -> Result<(), &'static s
 /// Checks that an action requires enough approvals for its risk, and allows enough time for them.
 fn check_approvals(action: &PolicyAction, parameters: &Parameters) -> Result<(), &'static str> {
     let Approvals { needed, within, .. } = action.controls.approvals;
-    if needed < action.risk.fewest_approvals() {
+    if needed < action.risk.min_approvals() {
         return Err("a medium-risk plan needs at least 1 approval, and a high-risk plan at least 2");
     }
     if !usize::try_from(needed).is_ok_and(|needed| needed <= MAX_OPERATORS) {
@@ -305,7 +309,9 @@ fn check_condition(condition: &Condition) -> Result<(), &'static str> {
             Err("leave must be at least enter for a `below` threshold")
         }
         Condition::Threshold { enter, leave, .. }
-            if [enter, leave].iter().any(|bound| DecimalValue::exactly(**bound, "").is_none()) =>
+            if [enter, leave]
+                .iter()
+                .any(|bound| DecimalValue::from_quantity_exact(**bound, "").is_none()) =>
         {
             Err("enter and leave must have at most 18 digits to fit into a plan")
         }
@@ -398,7 +404,7 @@ fn check_rules(rules: Rules, policy: &Policy) -> Result<(), &'static str> {
     if (policy.for_each.is_some() || policy.over.is_some()) && !rules.policies_have_for_each_and_over() {
         return Err("`for_each` and `over` need rules 2, but this cluster uses rules 1");
     }
-    if let Some(why) = policy.newer_setting(rules) {
+    if let Some(why) = policy.unsupported_setting(rules) {
         return Err(why);
     }
     if is_newer && !rules.has_tunable_detectors() {
@@ -595,5 +601,14 @@ impl PolicyAction {
     #[must_use]
     pub fn oversteps(&self, kind: &TargetKind) -> Option<u32> {
         self.exceeded_max_step(kind)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ActionKind {
+    #[must_use]
+    pub fn widest_target(self, fallback: Option<Self>) -> TargetKind {
+        self.most_permissive_target_kind(fallback)
     }
 }

@@ -85,7 +85,7 @@ fn the_defaults_pass_for_every_window_from_a_tenth_of_a_second_to_an_hour() {
     for millis in [100, 333, 500, 1000, 10_000, 60_000, 3_600_000] {
         for rules in [Rules::One, Rules::Two] {
             let mut genesis = valid_genesis();
-            genesis.parameters = Parameters::default_times(rules, Millis::new(millis));
+            genesis.parameters = Parameters::defaults_for_rules(rules, Millis::new(millis));
             assert_eq!(genesis.check(), Ok(()), "{millis} ms");
         }
     }

@@ -31,7 +31,7 @@ const BOUNDS_SCALE: i8 = 8;
 const SCALES: std::ops::RangeInclusive<i8> = -10..=20;
 
 /// A bound on the binary exponent of any `f64`.
-const LARGEST_EXPONENT: i64 = 1_100;
+const MAX_BINARY_EXPONENT: i64 = 1_100;
 
 /// The maximum number of bucket counts in one data point. It is about 100 times what SDKs send.
 pub const MAX_COUNTS: usize = 16_384;
@@ -51,15 +51,16 @@ pub struct Buckets {
     /// The buckets for negative values, indexed by absolute value.
     negative: Vec<ExponentialBucket>,
     positive: Vec<ExponentialBucket>,
-    /// The buckets with explicit bounds (rules 3).
+    /// The buckets with explicit bounds (since rules version 3).
     ranges: Ranges,
-    /// The minimum and maximum of the values in all buckets, if every data point had them (rules 3).
+    /// The minimum and maximum of the values in all buckets, if every data point had them (since rules
+    /// version 3).
     extremes: Option<(BucketBound, BucketBound)>,
 }
 
 /// The tag byte that precedes the rules 3 fields in the encoding. It is written instead of the scale, and is
 /// never a valid scale.
-const EXACT_MARK: i8 = i8::MAX;
+const EXACT_ENCODING_TAG: i8 = i8::MAX;
 
 /// An error for invalid histogram buckets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -88,7 +89,7 @@ impl Buckets {
     ///
     /// # Errors
     /// Returns [`BucketsError`] if the scale or an index is out of range, or there are too many counts.
-    pub fn of_counts(
+    pub fn from_exponential_counts(
         scale: i64,
         zero: u64,
         negative: (i64, &[u64]),
@@ -109,7 +110,7 @@ impl Buckets {
             Ok(buckets)
         };
         let (negative, positive) = (side(negative)?, side(positive)?);
-        Ok(Self { scale, zero, negative, positive, ..Self::default() }.at_most(MAX_BUCKETS))
+        Ok(Self { scale, zero, negative, positive, ..Self::default() }.limit_buckets(MAX_BUCKETS))
     }
 
     /// Builds exponential buckets from explicit bounds. Each value is counted at its bucket's upper bound,
@@ -118,8 +119,8 @@ impl Buckets {
     ///
     /// # Errors
     /// Returns [`BucketsError::Bounds`] if the bounds are invalid.
-    pub fn of_bounds(bounds: &[f64], counts: &[u64]) -> Result<Self, BucketsError> {
-        Ok(Self::of_explicit_bounds(bounds, counts)?.rounded())
+    pub fn approximate_from_bounds(bounds: &[f64], counts: &[u64]) -> Result<Self, BucketsError> {
+        Ok(Self::from_explicit_bounds(bounds, counts)?.round_to_exponential())
     }
 
     /// Builds buckets that keep the explicit bounds exactly. The result is empty if there are no bounds or
@@ -127,7 +128,7 @@ impl Buckets {
     ///
     /// # Errors
     /// Returns [`BucketsError::Bounds`] if the bounds are invalid.
-    pub fn of_explicit_bounds(bounds: &[f64], counts: &[u64]) -> Result<Self, BucketsError> {
+    pub fn from_explicit_bounds(bounds: &[f64], counts: &[u64]) -> Result<Self, BucketsError> {
         let fits = counts.is_empty() || counts.len() == bounds.len() + 1;
         let rising =
             bounds.iter().all(|bound| bound.is_finite()) && bounds.is_sorted_by(|one, next| one < next);
@@ -162,14 +163,14 @@ impl Buckets {
     }
 
     /// Converts the histogram to the form that rules 1 and 2 use: drops the minimum and maximum, and rounds
-    /// explicit bounds to exponential buckets as [`Self::of_bounds`] does.
+    /// explicit bounds to exponential buckets as [`Self::approximate_from_bounds`] does.
     #[must_use]
-    pub fn rounded(&self) -> Self {
+    pub fn round_to_exponential(&self) -> Self {
         let exponential = Self { ranges: Ranges::EMPTY, extremes: None, ..self.clone() };
         let mut explicit = Self { scale: BOUNDS_SCALE, ..Self::default() };
         for ((lower, upper), count) in &self.ranges.0 {
             let bound = if *upper == BucketBound::HIGHEST { lower.to_f64() } else { upper.to_f64() };
-            match index_of(bound.abs(), bound < 0.0) {
+            match bucket_index_of(bound.abs(), bound < 0.0) {
                 _ if bound.is_infinite() => {}
                 None => explicit.zero = explicit.zero.saturating_add(*count),
                 Some(index) if bound < 0.0 => explicit.negative.push((index, *count)),
@@ -180,7 +181,7 @@ impl Buckets {
             side.sort_unstable();
             *side = downscale(side, 0);
         }
-        let explicit = explicit.at_most(MAX_BUCKETS);
+        let explicit = explicit.limit_buckets(MAX_BUCKETS);
         if exponential.is_empty() { explicit } else { exponential.plus(&explicit) }
     }
 
@@ -193,10 +194,10 @@ impl Buckets {
     /// Returns the number of non-empty buckets, excluding the zero bucket.
     #[must_use]
     pub const fn bucket_count(&self) -> usize {
-        self.exponential_count() + self.ranges.0.len()
+        self.exponential_bucket_count() + self.ranges.0.len()
     }
 
-    const fn exponential_count(&self) -> usize {
+    const fn exponential_bucket_count(&self) -> usize {
         self.negative.len() + self.positive.len()
     }
 
@@ -212,15 +213,15 @@ impl Buckets {
             (_, _) => None,
         };
         let ranges = self.ranges.plus(&other.ranges);
-        Self { ranges, extremes, ..self.combine(other, u64::saturating_add) }.at_most(MAX_BUCKETS)
+        Self { ranges, extremes, ..self.combine(other, u64::saturating_add) }.limit_buckets(MAX_BUCKETS)
     }
 
     /// Returns the values added since `earlier`. An exponential bucket whose count decreased contributes
     /// none. The result is empty if the explicit bounds changed.
     #[must_use]
-    pub fn risen_since(&self, earlier: &Self) -> Self {
-        let Some(ranges) = self.ranges.risen_since(&earlier.ranges) else { return Self::default() };
-        let risen = Self { ranges, ..self.combine(earlier, u64::saturating_sub) }.at_most(MAX_BUCKETS);
+    pub fn increase_since(&self, earlier: &Self) -> Self {
+        let Some(ranges) = self.ranges.increase_since(&earlier.ranges) else { return Self::default() };
+        let risen = Self { ranges, ..self.combine(earlier, u64::saturating_sub) }.limit_buckets(MAX_BUCKETS);
         // The minimum and maximum of a cumulative stream cover all of its values, including the new ones.
         Self { extremes: self.extremes.filter(|_| !risen.is_empty()), ..risen }
     }
@@ -243,16 +244,16 @@ impl Buckets {
     /// Merges adjacent exponential buckets until at most `most` of them are non-empty. Buckets with explicit
     /// bounds are merged only if there are more than [`MAX_BUCKETS`] of them.
     #[must_use]
-    pub fn at_most(mut self, most: usize) -> Self {
-        while self.exponential_count() > most && self.scale > *SCALES.start() {
+    pub fn limit_buckets(mut self, most: usize) -> Self {
+        while self.exponential_bucket_count() > most && self.scale > *SCALES.start() {
             (self.negative, self.positive) = self.at_scale(self.scale - 1);
             self.scale -= 1;
         }
         // Without buckets the scale has no meaning. Reset it, so that equal histograms compare equal.
-        if self.exponential_count() == 0 {
+        if self.exponential_bucket_count() == 0 {
             self.scale = *SCALES.end();
         }
-        Self { ranges: self.ranges.at_most(MAX_BUCKETS), ..self }
+        Self { ranges: self.ranges.limit_ranges(MAX_BUCKETS), ..self }
     }
 
     /// Returns the negative and the positive buckets at a coarser scale.
@@ -292,7 +293,7 @@ impl Buckets {
     /// known.
     fn intervals(&self) -> Vec<BucketInterval> {
         let step = Quantity::from_nanos(1);
-        let edge = |index: i32, offset| power(i64::from(index) + offset, self.scale);
+        let edge = |index: i32, offset| bucket_boundary(i64::from(index) + offset, self.scale);
         let negated = |quantity| Quantity::ZERO.minus(quantity);
         let negative = self.negative.iter().map(|(at, n)| (negated(edge(*at, 1)), negated(edge(*at, 0)), *n));
         let positive = self.positive.iter().map(|(at, n)| (edge(*at, 0).plus(step), edge(*at, 1), *n));
@@ -320,7 +321,7 @@ impl Buckets {
     #[must_use]
     pub fn quantile(&self, thousandths: u64) -> Option<Quantity> {
         if self.is_exact() {
-            return self.rounded().quantile(thousandths);
+            return self.round_to_exponential().quantile(thousandths);
         }
         let sides = self.negative.iter().chain(&self.positive).map(|(_, count)| u128::from(*count));
         let total = sides.sum::<u128>() + u128::from(self.zero);
@@ -331,13 +332,13 @@ impl Buckets {
             passed >= rank
         };
         if let Some((index, _)) = self.negative.iter().rev().find(|(_, count)| reaches(*count)) {
-            return Some(Quantity::ZERO.minus(power(i64::from(*index), self.scale)));
+            return Some(Quantity::ZERO.minus(bucket_boundary(i64::from(*index), self.scale)));
         }
         if reaches(self.zero) {
             return (total > 0).then_some(Quantity::ZERO);
         }
         let (index, _) = self.positive.iter().find(|(_, count)| reaches(*count))?;
-        Some(power(i64::from(*index) + 1, self.scale))
+        Some(bucket_boundary(i64::from(*index) + 1, self.scale))
     }
 
     fn check(&self) -> Result<(), BucketsError> {
@@ -355,7 +356,7 @@ impl Buckets {
         if !self.ranges.is_valid() || !self.extremes.is_none_or(has_extremes) {
             return Err(BucketsError::Bounds);
         }
-        let most = self.exponential_count().max(self.ranges.0.len());
+        let most = self.exponential_bucket_count().max(self.ranges.0.len());
         if most > MAX_BUCKETS { Err(BucketsError::Index) } else { Ok(()) }
     }
 }
@@ -363,7 +364,7 @@ impl Buckets {
 impl BorshSerialize for Buckets {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         if self.is_exact() {
-            (EXACT_MARK, &self.ranges, self.extremes).serialize(writer)?;
+            (EXACT_ENCODING_TAG, &self.ranges, self.extremes).serialize(writer)?;
         }
         (self.scale, self.zero, &self.negative, &self.positive).serialize(writer)
     }
@@ -372,7 +373,7 @@ impl BorshSerialize for Buckets {
 impl BorshDeserialize for Buckets {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let mut read = Self { scale: i8::deserialize_reader(reader)?, ..Self::default() };
-        if read.scale == EXACT_MARK {
+        if read.scale == EXACT_ENCODING_TAG {
             (read.ranges, read.extremes, read.scale) = BorshDeserialize::deserialize_reader(reader)?;
             if !read.is_exact() {
                 return Err(io::Error::new(
@@ -390,7 +391,7 @@ impl BorshDeserialize for Buckets {
 
 fn is_valid_index(scale: i8, index: i32) -> bool {
     let exponent = if scale >= 0 { i64::from(index) >> scale } else { i64::from(index) << -scale };
-    (-LARGEST_EXPONENT..=LARGEST_EXPONENT).contains(&exponent)
+    (-MAX_BINARY_EXPONENT..=MAX_BINARY_EXPONENT).contains(&exponent)
 }
 
 /// Downscales sorted buckets by shifting each index right by `shift` bits. Merges buckets that get the same
@@ -434,11 +435,11 @@ fn merge_buckets(
 
 /// The binary exponents that a quantity can represent. Smaller values become zero, and larger ones saturate.
 const EXPONENTS: std::ops::RangeInclusive<i64> = -64..=97;
-const LARGEST: f64 = 1e29;
+const MAX_BOUNDARY_VALUE: f64 = 1e29;
 
 /// Returns 2^(index / 2^scale), clamped to the range of a quantity. It uses only square roots and products,
 /// which unlike the system's `exp2` give the same result on every machine.
-fn power(index: i64, scale: i8) -> Quantity {
+fn bucket_boundary(index: i64, scale: i8) -> Quantity {
     let (exponent, fraction) =
         if scale >= 0 { (index >> scale, index & ((1 << scale) - 1)) } else { (index << -scale, 0) };
     let mut value = power_of_two(exponent);
@@ -449,17 +450,17 @@ fn power(index: i64, scale: i8) -> Quantity {
             value *= root;
         }
     }
-    Quantity::from_f64(value.min(LARGEST)).unwrap_or(Quantity::ZERO)
+    Quantity::from_f64(value.min(MAX_BOUNDARY_VALUE)).unwrap_or(Quantity::ZERO)
 }
 
 fn power_of_two(exponent: i64) -> f64 {
-    const BIAS: i64 = 1_023;
+    const F64_EXPONENT_BIAS: i64 = 1_023;
     let exponent = exponent.clamp(*EXPONENTS.start(), *EXPONENTS.end());
-    f64::from_bits((exponent + BIAS).unsigned_abs() << 52)
+    f64::from_bits((exponent + F64_EXPONENT_BIAS).unsigned_abs() << 52)
 }
 
 /// The bucket boundaries between 1 and 2 at [`BOUNDS_SCALE`].
-static STEPS: LazyLock<Vec<f64>> = LazyLock::new(|| {
+static BOUNDARIES_FROM_ONE_TO_TWO: LazyLock<Vec<f64>> = LazyLock::new(|| {
     let step = |fraction: u32| {
         (0..BOUNDS_SCALE).rev().fold((1.0, 2.0_f64), |(value, root), bit| {
             let root = root.sqrt();
@@ -474,8 +475,8 @@ static STEPS: LazyLock<Vec<f64>> = LazyLock::new(|| {
 ///
 /// For a positive value, this is the bucket with the smallest upper bound that is at least `size`. For a
 /// negative value, it is the bucket with the largest lower bound that is at most `size`.
-fn index_of(size: f64, negative: bool) -> Option<i32> {
-    const FRACTION: u64 = (1 << 52) - 1;
+fn bucket_index_of(size: f64, negative: bool) -> Option<i32> {
+    const F64_FRACTION_MASK: u64 = (1 << 52) - 1;
     let bits = size.to_bits();
     let exponent = i64::try_from(bits >> 52).unwrap_or(0) - 1_023;
     if exponent < *EXPONENTS.start() {
@@ -484,14 +485,41 @@ fn index_of(size: f64, negative: bool) -> Option<i32> {
     if exponent > *EXPONENTS.end() {
         return i32::try_from((EXPONENTS.end() + 1) << BOUNDS_SCALE).ok();
     }
-    let mantissa = f64::from_bits(bits & FRACTION | 1_023 << 52);
+    let mantissa = f64::from_bits(bits & F64_FRACTION_MASK | 1_023 << 52);
     // Count the boundaries below the mantissa. For a negative value, include one that equals it.
     let steps = if negative {
-        STEPS.partition_point(|step| *step <= mantissa)
+        BOUNDARIES_FROM_ONE_TO_TWO.partition_point(|step| *step <= mantissa)
     } else {
-        STEPS.partition_point(|step| *step < mantissa)
+        BOUNDARIES_FROM_ONE_TO_TWO.partition_point(|step| *step < mantissa)
     };
     i32::try_from((exponent << BOUNDS_SCALE) + i64::try_from(steps).ok()? - 1).ok()
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Buckets {
+    pub fn of_counts(
+        scale: i64,
+        zero: u64,
+        negative: (i64, &[u64]),
+        positive: (i64, &[u64]),
+    ) -> Result<Self, BucketsError> {
+        Self::from_exponential_counts(scale, zero, negative, positive)
+    }
+
+    pub fn of_bounds(bounds: &[f64], counts: &[u64]) -> Result<Self, BucketsError> {
+        Self::approximate_from_bounds(bounds, counts)
+    }
+
+    #[must_use]
+    pub fn risen_since(&self, earlier: &Self) -> Self {
+        self.increase_since(earlier)
+    }
+
+    #[must_use]
+    pub fn at_most(self, most: usize) -> Self {
+        self.limit_buckets(most)
+    }
 }
 
 #[cfg(test)]

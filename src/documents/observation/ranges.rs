@@ -65,7 +65,7 @@ impl Ranges {
         Self(filled.map(|(index, count)| (range(index), *count)).collect())
     }
 
-    fn sorted(mut ranges: Vec<(BucketRange, u64)>) -> Self {
+    fn from_unsorted(mut ranges: Vec<(BucketRange, u64)>) -> Self {
         ranges.sort_by_key(|(range, _)| *range);
         ranges.dedup_by(|(range, count), (kept, total)| {
             let is_same = range == kept;
@@ -78,11 +78,11 @@ impl Ranges {
     }
 
     pub(super) fn plus(&self, other: &Self) -> Self {
-        Self::sorted([&self.0[..], &other.0[..]].concat())
+        Self::from_unsorted([&self.0[..], &other.0[..]].concat())
     }
 
     /// Returns the values added since `earlier`, or `None` if the bounds have changed or a bucket has shrunk.
-    pub(super) fn risen_since(&self, earlier: &Self) -> Option<Self> {
+    pub(super) fn increase_since(&self, earlier: &Self) -> Option<Self> {
         let mut risen = self.0.clone();
         for (range, before) in &earlier.0 {
             let index = risen.binary_search_by_key(range, |(range, _)| *range).ok()?;
@@ -93,14 +93,14 @@ impl Ranges {
     }
 
     /// Merges adjacent ranges until at most `most` are left.
-    pub(super) fn at_most(mut self, most: usize) -> Self {
+    pub(super) fn limit_ranges(mut self, most: usize) -> Self {
         let join = |pair: &[(BucketRange, u64)]| {
             let (((lower, upper), first), rest) = (pair[0], pair.get(1));
             let ((_, other_upper), second) = rest.copied().unwrap_or(((lower, upper), 0));
             ((lower, upper.max(other_upper)), first.saturating_add(second))
         };
         while self.0.len() > most.max(1) {
-            self = Self::sorted(self.0.chunks(2).map(join).collect());
+            self = Self::from_unsorted(self.0.chunks(2).map(join).collect());
         }
         self
     }

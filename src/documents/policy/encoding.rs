@@ -11,9 +11,9 @@ use quorate_types::TargetId;
 
 /// The marker of the extended encoding: an empty name, then a byte that cannot start a policy's indicator or
 /// a target's kind.
-const EXTENDED: (&str, u8) = ("", u8::MAX);
+const EXTENDED_ENCODING_MARKER: (&str, u8) = ("", u8::MAX);
 
-fn invalid(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
+fn invalid_data_error(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
@@ -25,10 +25,10 @@ fn read_extension_and_name<T: BorshDeserialize + PartialEq, R: io::Read>(
 ) -> io::Result<(T, String, impl io::Read)> {
     let (mut name, next) = <(String, u8)>::deserialize_reader(reader)?;
     let (mut additions, mut begun) = (plain, std::io::Cursor::new([next]));
-    if (name.as_str(), next) == EXTENDED {
+    if (name.as_str(), next) == EXTENDED_ENCODING_MARKER {
         let written = T::deserialize_reader(reader)?;
         if written == additions {
-            return Err(invalid(
+            return Err(invalid_data_error(
                 "the extended encoding is used, but all extended fields have their default values",
             ));
         }
@@ -42,7 +42,7 @@ impl BorshSerialize for Policy {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         let Self { name, indicator, condition, action, for_each, over } = self;
         if for_each.is_some() || over.is_some() {
-            (EXTENDED, for_each, over).serialize(writer)?;
+            (EXTENDED_ENCODING_MARKER, for_each, over).serialize(writer)?;
         }
         (name, indicator, condition, action).serialize(writer)
     }
@@ -60,7 +60,7 @@ impl BorshSerialize for Target {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         let Self { id, kind, cooldown, plans_per_hour, owner, agent, seen, labels, mode } = self;
         if !labels.is_empty() || *mode != PolicyMode::Act {
-            (EXTENDED, labels, mode).serialize(writer)?;
+            (EXTENDED_ENCODING_MARKER, labels, mode).serialize(writer)?;
         }
         (id, kind, cooldown, plans_per_hour, owner, agent, seen).serialize(writer)
     }
@@ -70,7 +70,7 @@ impl BorshDeserialize for Target {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let ((labels, mode), name, mut reader) =
             read_extension_and_name(reader, (TargetLabels::new(), PolicyMode::Act))?;
-        let id = TargetId::new(name).map_err(invalid)?;
+        let id = TargetId::new(name).map_err(invalid_data_error)?;
         let (kind, cooldown, plans_per_hour, owner, agent, seen) =
             BorshDeserialize::deserialize_reader(&mut reader)?;
         Ok(Self { id, kind, cooldown, plans_per_hour, owner, agent, seen, labels, mode })

@@ -166,7 +166,7 @@ impl Expression {
             return Err(whole("an expression may read at most 8 series"));
         }
         for (index, name) in self.names.iter().enumerate() {
-            if !is_name(name) || self.names[..index].contains(name) {
+            if !is_valid_series_name(name) || self.names[..index].contains(name) {
                 return Err(whole(
                     "series names in an expression must be unique and contain only letters, digits and `_`",
                 ));
@@ -185,8 +185,9 @@ impl Expression {
                 }
                 first_reads = first_reads.max(input + 1);
             }
-            let taken = operands.len().checked_sub(step.operands());
-            let taken = taken.ok_or(ExpressionError { at, why: "an operator in the expression has too few operands" })?;
+            let taken = operands.len().checked_sub(step.operand_count());
+            let taken = taken
+                .ok_or(ExpressionError { at, why: "an operator in the expression has too few operands" })?;
             let kind = self.check_step_type(at, &operands[taken..])?;
             operands.truncate(taken);
             operands.push((at, kind));
@@ -223,7 +224,7 @@ impl Expression {
             operands.iter().any(|(operand, _)| is_same_logical_operator(&self.steps[*operand], same))
         };
         match &self.steps[at] {
-            ExpressionStep::Number(number) if DecimalValue::exactly(*number, "").is_none() => {
+            ExpressionStep::Number(number) if DecimalValue::from_quantity_exact(*number, "").is_none() => {
                 refused("a number may have at most 18 digits")
             }
             ExpressionStep::Number(_) | ExpressionStep::Input(_) => Ok(ValueType::Number),
@@ -296,17 +297,17 @@ impl Expression {
     /// Formats the expression as text.
     #[must_use]
     pub fn text(&self) -> String {
-        self.texts(|input| self.names[input].clone()).pop().unwrap_or_default()
+        self.format_subexpressions(|input| self.names[input].clone()).pop().unwrap_or_default()
     }
 
     /// Formats the subexpression that ends at each step. `input` returns the text for the series at a given
     /// index.
     #[must_use]
-    pub fn texts(&self, input: impl Fn(usize) -> String) -> Vec<String> {
+    pub fn format_subexpressions(&self, input: impl Fn(usize) -> String) -> Vec<String> {
         let mut texts: Vec<(String, OperatorPrecedence)> = Vec::new();
         let mut operands: Vec<usize> = Vec::new();
         for step in &self.steps {
-            let taken = operands.split_off(operands.len() - step.operands());
+            let taken = operands.split_off(operands.len() - step.operand_count());
             let taken: Vec<&(String, OperatorPrecedence)> =
                 taken.iter().map(|operand| &texts[*operand]).collect();
             let text = step.text(&taken, &input);
@@ -322,7 +323,7 @@ const NOT_A_CONDITION: &str = "expected a condition, but found a number";
 
 /// Returns whether `name` is a valid series name in an expression.
 #[must_use]
-pub fn is_name(name: &str) -> bool {
+pub fn is_valid_series_name(name: &str) -> bool {
     let letter = |byte: u8| byte.is_ascii_alphabetic() || byte == b'_';
     let first = name.bytes().next().is_some_and(letter);
     first && name.len() <= MAX_NAME_BYTES && name.bytes().all(|byte| letter(byte) || byte.is_ascii_digit())
@@ -355,7 +356,7 @@ enum OperatorPrecedence {
 
 impl ExpressionStep {
     /// Returns the number of operands that the step consumes.
-    fn operands(&self) -> usize {
+    fn operand_count(&self) -> usize {
         match self {
             Self::Number(_) | Self::Input(_) | Self::Found(_) => 0,
             Self::Negate | Self::Absolute | Self::Not => 1,
@@ -436,6 +437,11 @@ impl ExpressionStep {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl Expression {
+    #[must_use]
+    pub fn texts(&self, input: impl Fn(usize) -> String) -> Vec<String> {
+        self.format_subexpressions(input)
+    }
+
     pub fn asked(&self) -> impl Iterator<Item = (usize, &str)> {
         self.referenced_policies()
     }

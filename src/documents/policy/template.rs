@@ -87,7 +87,7 @@ impl ForEach {
     }
 
     /// Returns a predicate for whether the template covers a target.
-    pub fn covers(&self) -> impl Fn(&TargetId) -> bool {
+    pub fn target_matcher(&self) -> impl Fn(&TargetId) -> bool {
         let patterns: Vec<&String> = self.excepted_patterns().collect();
         move |id| {
             matches(&self.target, id)
@@ -129,7 +129,7 @@ pub fn split_instance_name(name: &str) -> Option<(&str, &str)> {
 /// Returns the policy's name for use in a notification. Agents accept at most 64 characters and no `@`, so
 /// `@` becomes `:` and the middle of a long name is replaced by a digest.
 #[must_use]
-pub fn notice_name(policy: &str) -> Option<ShortName> {
+pub fn notification_name(policy: &str) -> Option<ShortName> {
     let name = policy.replace('@', ":");
     ShortName::new(&name).ok().or_else(|| {
         let (start, end) = (name.get(..20)?, name.get(name.len().checked_sub(32)?..)?);
@@ -165,7 +165,7 @@ impl Selector {
     ///
     /// # Errors
     /// Returns a message if a placeholder is not closed or has no value.
-    pub fn fill(&mut self, id: &TargetId, labels: &TargetLabels) -> Result<(), String> {
+    pub fn fill_placeholders(&mut self, id: &TargetId, labels: &TargetLabels) -> Result<(), String> {
         let fill = |text: &str| {
             let mut parts = text.split(PLACEHOLDER);
             let mut filled = parts.next().unwrap_or_default().to_owned();
@@ -190,14 +190,14 @@ impl Selector {
 impl Policy {
     /// Returns whether the policy is a template whose instances each act on their own target.
     #[must_use]
-    pub fn acts_on_each(&self) -> bool {
+    pub fn acts_on_each_target(&self) -> bool {
         let own = self.action.as_ref().filter(|action| action.target.as_str() == ForEach::OWN_TARGET);
         self.for_each.is_some() && own.is_some()
     }
 
     /// Iterates over the names of the policies whose findings this policy depends on: those that must have a
     /// finding before it acts (`witnesses`), and those that its expression refers to.
-    pub fn relies_on(&self) -> impl Iterator<Item = &str> {
+    pub fn policy_dependencies(&self) -> impl Iterator<Item = &str> {
         let asked = if let Condition::Expression { expression, .. } = &self.condition {
             Some(expression.referenced_policies().map(|(_, name)| name))
         } else {
@@ -228,7 +228,7 @@ impl Policy {
         };
         if let Some(action) = &mut instance.action {
             action.witnesses.iter_mut().for_each(rename);
-            if self.acts_on_each() {
+            if self.acts_on_each_target() {
                 action.target = target.id.clone();
             }
         }
@@ -253,32 +253,62 @@ impl Policy {
                 read.extend(others);
             }
         }
-        read.into_iter().try_for_each(|indicator| indicator.selector.fill(&target.id, &target.labels))?;
+        read.into_iter()
+            .try_for_each(|indicator| indicator.selector.fill_placeholders(&target.id, &target.labels))?;
         Ok(instance)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ForEach {
+    pub fn covers(&self) -> impl Fn(&TargetId) -> bool {
+        self.target_matcher()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Selector {
+    pub fn fill(&mut self, id: &TargetId, labels: &TargetLabels) -> Result<(), String> {
+        self.fill_placeholders(id, labels)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Policy {
+    #[must_use]
+    pub fn acts_on_each(&self) -> bool {
+        self.acts_on_each_target()
+    }
+
+    pub fn relies_on(&self) -> impl Iterator<Item = &str> {
+        self.policy_dependencies()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{TargetLabels, matches, notice_name, resolve_placeholder};
+    use super::{TargetLabels, matches, notification_name, resolve_placeholder};
     use quorate_types::TargetId;
 
-    fn etl() -> TargetId {
+    fn etl_target_id() -> TargetId {
         TargetId::new("airflow/dag/etl").expect("a valid name")
     }
 
     #[test]
     fn a_star_matches_any_text() {
         for pattern in ["*", "airflow/*", "airflow/dag/etl", "airflow/dag/etl*", "*/dag/*", "a**l", "*l*l"] {
-            assert!(matches(pattern, &etl()), "{pattern}");
+            assert!(matches(pattern, &etl_target_id()), "{pattern}");
         }
         for pattern in ["airflow/dag", "dag/*", "*/pool/*", "airflow/dag/et*tl", "*l*l*l"] {
-            assert!(!matches(pattern, &etl()), "{pattern}");
+            assert!(!matches(pattern, &etl_target_id()), "{pattern}");
         }
     }
 
     #[test]
-    fn a_placeholder_is_a_label_or_else_a_part_of_the_name() {
+    fn a_placeholder_resolves_to_a_label_and_falls_back_to_the_target_name() {
         let labels = TargetLabels::from([("dag".to_owned(), "ETL".to_owned())]);
         let rows = [
             ("dag", Some("ETL")),
@@ -289,14 +319,15 @@ mod tests {
             ("etl", None),
         ];
         for (key, value) in rows {
-            assert_eq!(resolve_placeholder(key, &etl(), &labels), value, "{key}");
+            assert_eq!(resolve_placeholder(key, &etl_target_id(), &labels), value, "{key}");
         }
     }
 
     #[test]
     fn long_instance_names_stay_distinct_in_notifications() {
-        assert_eq!(notice_name("late@dag/a").expect("it is short").as_str(), "late:dag/a");
-        let long = |middle| notice_name(&format!("late@{0}{middle}{0}", "x".repeat(50))).expect("it is cut");
+        assert_eq!(notification_name("late@dag/a").expect("it is short").as_str(), "late:dag/a");
+        let long =
+            |middle| notification_name(&format!("late@{0}{middle}{0}", "x".repeat(50))).expect("it is cut");
         assert_ne!(long('a'), long('b'));
     }
 }

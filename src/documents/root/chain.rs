@@ -46,13 +46,13 @@ impl Root {
     ///
     /// # Errors
     /// Returns [`RootError`] if signing fails or this root is not a valid successor of `before`.
-    pub fn sign_after(
+    pub fn sign_as_successor(
         &self,
         before: PredecessorRoot<'_>,
         earlier: Option<&Envelope>,
         key: &SecretKey,
     ) -> Result<Envelope, RootError> {
-        self.check_after(before)?;
+        self.check_as_successor(before)?;
         let owners: Vec<PublicKey> =
             self.owner_keys()?.into_iter().chain(before.operators.owner_keys().copied()).collect();
         self.sign_as_one_of(&owners, earlier, key)
@@ -62,7 +62,10 @@ impl Root {
     ///
     /// # Errors
     /// Returns a [`RootError`] for the first problem.
-    pub fn check_after(&self, before: PredecessorRoot<'_>) -> Result<(Committee, Operators), RootError> {
+    pub fn check_as_successor(
+        &self,
+        before: PredecessorRoot<'_>,
+    ) -> Result<(Committee, Operators), RootError> {
         let committee = before.committee;
         let expected = committee.epoch().next();
         if self.v != 2 {
@@ -90,10 +93,11 @@ impl Root {
 
     /// Returns the committee and the operators that this successor root defines.
     fn committee_and_operators(&self) -> Result<(Committee, Operators), RootError> {
-        let (keys, operators) = self.members(&self.owner_keys()?)?;
+        let (keys, operators) = self.validate_members(&self.owner_keys()?)?;
         let root = Digest::of(&self.to_bytes());
-        let committee =
-            Committee::new(self.cluster, self.epoch, keys)?.appointed_by(root).with_protocol(self.protocol);
+        let committee = Committee::new(self.cluster, self.epoch, keys)?
+            .with_root_digest(root)
+            .with_protocol(self.protocol);
         let origin = self.recovery.as_ref().map(RecoveryPoint::origin);
         Ok((origin.map_or(committee.clone(), |origin| committee.with_origin(origin)), operators))
     }
@@ -111,12 +115,12 @@ impl VerifiedRoot {
     ///
     /// # Errors
     /// Returns a [`RootError`] for the check that failed.
-    pub fn pinned(envelope_bytes: &[u8]) -> Result<Self, RootError> {
+    pub fn verify_pinned(envelope_bytes: &[u8]) -> Result<Self, RootError> {
         let envelope = Envelope::from_json(envelope_bytes)?;
         let root: Root = from_strict_json(envelope.unverified_body())
             .map_err(|error| RootError::Body(error.to_string()))?;
         if root.epoch <= Epoch::new(1) {
-            return Self::first(envelope_bytes);
+            return Self::verify_first(envelope_bytes);
         }
         if root.v != 2 {
             return Err(RootError::Body("every root after the first must have `v` 2".to_owned()));
@@ -132,15 +136,16 @@ impl VerifiedRoot {
     }
 
     /// Verifies the root of the next epoch. Its signatures must meet the owner thresholds of both the
-    /// previous root and the new one. Replicas may also have signed it; see [`Self::accepted_by`].
+    /// previous root and the new one. Replicas may also have signed it; see
+    /// [`Self::count_accepting_replicas`].
     ///
     /// # Errors
     /// Returns a [`RootError`] for the check that failed.
-    pub fn following(before: PredecessorRoot<'_>, envelope_bytes: &[u8]) -> Result<Self, RootError> {
+    pub fn verify_successor(before: PredecessorRoot<'_>, envelope_bytes: &[u8]) -> Result<Self, RootError> {
         let envelope = Envelope::from_json(envelope_bytes)?;
         let root: Root = from_strict_json(envelope.unverified_body())
             .map_err(|error| RootError::Body(error.to_string()))?;
-        let (committee, operators) = root.check_after(before)?;
+        let (committee, operators) = root.check_as_successor(before)?;
         let replicas = before.committee.iter().map(|(_, key)| key);
         let all = before.operators.owner_keys().chain(operators.owner_keys()).chain(replicas);
         let signers: BTreeSet<KeyId> = envelope.verify(ROOT_TYPE, all, 1)?.signers.into_iter().collect();
@@ -157,14 +162,14 @@ impl VerifiedRoot {
     /// Returns the number of the committee's replicas that have signed this root. A replica signs to confirm
     /// that its software supports the root.
     #[must_use]
-    pub fn accepted_by(&self, committee: &Committee) -> usize {
+    pub fn count_accepting_replicas(&self, committee: &Committee) -> usize {
         let replicas: BTreeSet<KeyId> = committee.iter().map(|(_, key)| key.id()).collect();
         self.envelope.signatures().iter().filter(|(signer, _)| replicas.contains(signer)).count()
     }
 
     /// Returns the root's envelope with a replica's signature added.
     #[must_use]
-    pub fn accept(&self, key: &SecretKey) -> Envelope {
+    pub fn add_replica_signature(&self, key: &SecretKey) -> Envelope {
         let body = self.root.to_bytes();
         let own = (key.public().id(), key.sign(&pae(ROOT_TYPE, &body)));
         let others = self.envelope.signatures().iter().filter(|(signer, _)| *signer != own.0).copied();
@@ -190,8 +195,8 @@ impl Roots {
     ///
     /// # Errors
     /// Returns [`RootError`] and leaves the chain unchanged if verification fails.
-    pub fn follow(&mut self, envelope_bytes: &[u8]) -> Result<(), RootError> {
-        let next = VerifiedRoot::following(self.newest.as_predecessor(), envelope_bytes)?;
+    pub fn append_successor(&mut self, envelope_bytes: &[u8]) -> Result<(), RootError> {
+        let next = VerifiedRoot::verify_successor(self.newest.as_predecessor(), envelope_bytes)?;
         self.push(next);
         Ok(())
     }
@@ -201,8 +206,8 @@ impl Roots {
     ///
     /// # Errors
     /// Returns [`RootError`] and leaves the chain unchanged if verification fails.
-    pub fn precede(&mut self, envelope_bytes: &[u8]) -> Result<(), RootError> {
-        let (earlier, oldest) = (VerifiedRoot::pinned(envelope_bytes)?, &self.oldest().root);
+    pub fn prepend_predecessor(&mut self, envelope_bytes: &[u8]) -> Result<(), RootError> {
+        let (earlier, oldest) = (VerifiedRoot::verify_pinned(envelope_bytes)?, &self.oldest().root);
         if earlier.committee.root() != oldest.prev {
             return Err(RootError::NotThePredecessor(oldest.epoch));
         }
@@ -229,7 +234,7 @@ impl Roots {
 
     /// Returns all roots except the newest, oldest first.
     #[must_use]
-    pub fn former(&self) -> &[Arc<VerifiedRoot>] {
+    pub fn earlier_roots(&self) -> &[Arc<VerifiedRoot>] {
         &self.former
     }
 
@@ -240,7 +245,7 @@ impl Roots {
 
     /// Returns the root that started `epoch`.
     #[must_use]
-    pub fn of(&self, epoch: Epoch) -> Option<&Arc<VerifiedRoot>> {
+    pub fn for_epoch(&self, epoch: Epoch) -> Option<&Arc<VerifiedRoot>> {
         self.iter().find(|root| root.committee.epoch() == epoch)
     }
 
@@ -254,9 +259,62 @@ impl Roots {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl VerifiedRoot {
+    pub fn pinned(envelope_bytes: &[u8]) -> Result<Self, RootError> {
+        Self::verify_pinned(envelope_bytes)
+    }
+
+    pub fn following(before: PredecessorRoot<'_>, envelope_bytes: &[u8]) -> Result<Self, RootError> {
+        Self::verify_successor(before, envelope_bytes)
+    }
+
+    #[must_use]
+    pub fn accepted_by(&self, committee: &Committee) -> usize {
+        self.count_accepting_replicas(committee)
+    }
+
+    #[must_use]
+    pub fn accept(&self, key: &SecretKey) -> Envelope {
+        self.add_replica_signature(key)
+    }
+
     #[must_use]
     pub const fn before(&self) -> PredecessorRoot<'_> {
         self.as_predecessor()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Root {
+    pub fn sign_after(
+        &self,
+        before: PredecessorRoot<'_>,
+        earlier: Option<&Envelope>,
+        key: &SecretKey,
+    ) -> Result<Envelope, RootError> {
+        self.sign_as_successor(before, earlier, key)
+    }
+
+    pub fn check_after(&self, before: PredecessorRoot<'_>) -> Result<(Committee, Operators), RootError> {
+        self.check_as_successor(before)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Roots {
+    pub fn follow(&mut self, envelope_bytes: &[u8]) -> Result<(), RootError> {
+        self.append_successor(envelope_bytes)
+    }
+
+    #[must_use]
+    pub fn former(&self) -> &[Arc<VerifiedRoot>] {
+        self.earlier_roots()
+    }
+
+    #[must_use]
+    pub fn of(&self, epoch: Epoch) -> Option<&Arc<VerifiedRoot>> {
+        self.for_epoch(epoch)
     }
 }
 

@@ -26,7 +26,7 @@ pub struct EpochParameters {
 impl EpochParameters {
     /// Extracts the current values from `parameters`.
     #[must_use]
-    pub const fn of(parameters: &Parameters) -> Self {
+    pub const fn from_parameters(parameters: &Parameters) -> Self {
         let Parameters { window, series_limit, checkpoint_interval, .. } = *parameters;
         Self {
             window: Some(window),
@@ -56,10 +56,10 @@ impl Genesis {
     /// Applies an epoch's parameters to the genesis. If the window length changes, the other timings are
     /// reset to the defaults for the new length.
     #[must_use]
-    pub fn with(self, epoch: EpochParameters) -> Self {
+    pub fn with_epoch_parameters(self, epoch: EpochParameters) -> Self {
         let before = self.parameters;
         let times = match epoch.window {
-            Some(window) if window != before.window => Parameters::default_times(self.rules, window),
+            Some(window) if window != before.window => Parameters::defaults_for_rules(self.rules, window),
             _ => before,
         };
         let parameters = Parameters {
@@ -69,5 +69,23 @@ impl Genesis {
             ..times
         };
         Self { parameters, ..self }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl EpochParameters {
+    #[must_use]
+    pub const fn of(parameters: &Parameters) -> Self {
+        Self::from_parameters(parameters)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Genesis {
+    #[must_use]
+    pub fn with(self, epoch: EpochParameters) -> Self {
+        self.with_epoch_parameters(epoch)
     }
 }

@@ -135,7 +135,7 @@ fn plausible_other_epoch(roots: &Roots, envelope: &[u8]) -> Option<Epoch> {
     let envelope = Envelope::from_json(envelope).ok()?;
     let Head { cluster, epoch, .. } = from_strict_json(envelope.unverified_body()).ok()?;
     let newest = roots.newest().committee();
-    let is_right = match roots.of(epoch) {
+    let is_right = match roots.for_epoch(epoch) {
         Some(root) => Certified::<Head>::verify_envelope(envelope, root.committee()).is_ok(),
         // The agent has no root for that epoch yet, so it cannot check the signatures.
         None => cluster == newest.cluster() && epoch > newest.epoch(),
@@ -413,7 +413,7 @@ pub enum DocumentRefusal {
 /// Returns the agent's next step, after checking staleness, the clock, the plan's sequence number and mode,
 /// the plan itself and its preconditions (AGENT-3 to AGENT-8).
 #[must_use]
-pub fn judge(trust: &TrustConfig, state: &AgentState, now: &DecisionInputs<'_>) -> AgentStep {
+pub fn decide_next_step(trust: &TrustConfig, state: &AgentState, now: &DecisionInputs<'_>) -> AgentStep {
     if state.equivocation().is_some() {
         return AgentStep::Wait(IdleReason::Stopped);
     }
@@ -434,7 +434,7 @@ pub fn judge(trust: &TrustConfig, state: &AgentState, now: &DecisionInputs<'_>) 
             AgentStep::Wait(idle)
         }
         (Some(fault), _) => AgentStep::Wait(fault),
-        (None, Ok(entry)) => judge_plan(trust, state, now, head, entry),
+        (None, Ok(entry)) => decide_step_for_plan(trust, state, now, head, entry),
         (None, Err(step)) => step,
     }
 }
@@ -550,7 +550,7 @@ fn may_have_lost_plans(roots: &Roots, epoch: Epoch) -> bool {
 
 /// Checks the contents and preconditions of the plan that the head names (AGENT-7 and AGENT-8), and returns
 /// the agent's next step.
-fn judge_plan(
+fn decide_step_for_plan(
     trust: &TrustConfig,
     state: &AgentState,
     now: &DecisionInputs<'_>,
@@ -562,7 +562,7 @@ fn judge_plan(
         (Some(mark), _) => mark.plan.clone(),
         (None, None) => return AgentStep::Fetch { seq: entry.seq, digest: entry.plan },
         (None, Some(envelope)) => {
-            match Certified::<Plan>::verify_of_any(envelope, trust.roots.committees()) {
+            match Certified::<Plan>::verify_with_any_committee(envelope, trust.roots.committees()) {
                 Ok(plan) => plan,
                 Err(error) => return AgentStep::Discard(error.into()),
             }
@@ -631,7 +631,7 @@ pub(crate) fn is_within_limits(plan: &Plan) -> bool {
                 && let DesiredState::Slots { slots: to } = to
                 && let DesiredState::Slots { slots: back } = back
             {
-                steps_within([from, to, back], [*min, *max, *max_step])
+                is_step_within_limits([from, to, back], [*min, *max, *max_step])
             } else {
                 false
             }
@@ -641,7 +641,7 @@ pub(crate) fn is_within_limits(plan: &Plan) -> bool {
                 && let DesiredState::Number { value: to } = to
                 && let DesiredState::Number { value: back } = back
             {
-                steps_within([from, to, back], [*min, *max, *max_step])
+                is_step_within_limits([from, to, back], [*min, *max, *max_step])
             } else {
                 false
             }
@@ -670,7 +670,7 @@ pub(crate) fn is_within_limits(plan: &Plan) -> bool {
     }
 }
 
-fn steps_within([from, to, back]: [u32; 3], [min, max, max_step]: [u32; 3]) -> bool {
+fn is_step_within_limits([from, to, back]: [u32; 3], [min, max, max_step]: [u32; 3]) -> bool {
     let inside = |amount| (min..=max).contains(&amount);
     inside(to) && from.abs_diff(to) <= max_step && (back == from || inside(back))
 }

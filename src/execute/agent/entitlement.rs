@@ -10,8 +10,10 @@ use quorate_types::{KeyId, Millis};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EntitlementError {
     /// The agent's key is not bound to the target.
-    #[error("this agent's key is not bound to the target; an operator of the target's owner can run `quorate \
-         agent enroll`")]
+    #[error(
+        "this agent's key is not bound to the target; an operator of the target's owner can run `quorate \
+         agent enroll`"
+    )]
     Unbound,
     /// The target belongs to a different owner, named here.
     #[error("the target belongs to {0}, which is not this agent's `owner`")]

@@ -43,7 +43,7 @@ pub struct HeadHighWaterMark {
 impl HeadHighWaterMark {
     /// Creates the high-water mark for a head.
     #[must_use]
-    pub fn of(head: &Certified<Head>) -> Self {
+    pub fn from_head(head: &Certified<Head>) -> Self {
         let document = head.document();
         Self {
             epoch: document.epoch,
@@ -76,7 +76,7 @@ pub enum ApplyGoal {
 impl ApplyGoal {
     /// Returns the corresponding state of `plan`.
     #[must_use]
-    pub const fn of(self, plan: &Plan) -> DesiredState {
+    pub const fn state_in(self, plan: &Plan) -> DesiredState {
         match self {
             Self::Desired => plan.desired,
             Self::Rollback | Self::Revert => plan.rollback,
@@ -172,7 +172,7 @@ impl AcceptedPlan {
     /// AGENT-9: returns the state in which the target should be while the agent is idle. One-time actions,
     /// such as a task retry or a notification, leave no lasting state and return `None`.
     #[must_use]
-    pub fn resting_state(&self) -> Option<DesiredState> {
+    pub fn expected_idle_state(&self) -> Option<DesiredState> {
         Some(self.plan.document().desired).filter(|desired| desired.is_lasting() && self.is_in_force())
     }
 }
@@ -212,7 +212,7 @@ pub enum ReadBackResult {
 impl ReadBackResult {
     /// Compares the observed state with the previous state and the requested state.
     #[must_use]
-    pub fn of(before: DesiredState, wanted: DesiredState, observed: DesiredState) -> Self {
+    pub fn classify(before: DesiredState, wanted: DesiredState, observed: DesiredState) -> Self {
         if observed == wanted {
             Self::Reached
         } else if observed == before {
@@ -315,7 +315,8 @@ impl AgentState {
             return Err(StateError::Foreign { target: record.target.into(), cluster: record.cluster });
         }
         let verified = |plan: PlanRecord| {
-            let verified = Certified::verify_of_any(&plan.envelope.to_json(), roots.committees())?;
+            let verified =
+                Certified::verify_with_any_committee(&plan.envelope.to_json(), roots.committees())?;
             Ok::<_, StateError>(AcceptedPlan {
                 plan: verified,
                 progress: plan.progress,
@@ -401,12 +402,12 @@ impl AgentState {
     /// Stores this head as the newest accepted head (the high-water mark), unless the stored one is for the
     /// same shard and at least as new. Returns whether the stored head changed.
     pub fn raise_head(&mut self, head: &Certified<Head>) -> bool {
-        self.raise_mark(&Arc::new(HeadHighWaterMark::of(head)))
+        self.raise_shared_head(&Arc::new(HeadHighWaterMark::from_head(head)))
     }
 
     /// Stores the newest accepted head like [`Self::raise_head`], but shares it with other targets instead of
     /// copying it.
-    pub fn raise_mark(&mut self, mark: &Arc<HeadHighWaterMark>) -> bool {
+    pub fn raise_shared_head(&mut self, mark: &Arc<HeadHighWaterMark>) -> bool {
         // AGENT-12: a target can be added again in another shard, whose heads are numbered independently.
         if self.head().is_some_and(|own| {
             own.shard == mark.shard && (own.epoch, own.number) >= (mark.epoch, mark.number)
@@ -422,7 +423,7 @@ impl AgentState {
         self.refused_documents = self.refused_documents.saturating_add(count);
     }
 
-    /// Stops the agent until [`Self::clear`] is called.
+    /// Stops the agent until [`Self::clear_equivocation`] is called.
     pub fn stop(&mut self, equivocation: Equivocation) {
         self.equivocation = Some(equivocation);
     }
@@ -432,17 +433,17 @@ impl AgentState {
     ///
     /// All high-water marks are kept, so the agent resumes only once the quorum has moved past the number at
     /// which it equivocated.
-    pub fn clear(&mut self, contradiction: Digest) -> bool {
+    pub fn clear_equivocation(&mut self, contradiction: Digest) -> bool {
         self.equivocation.take_if(|kept| kept.digest() == contradiction).is_some()
     }
 
     /// Accepts a plan and records that the target is about to be set. The caller must persist the state
     /// before it sets the target.
     pub fn start_applying(&mut self, plan: Certified<Plan>, before: DesiredState, aim: ApplyGoal) {
-        self.mark_plan(plan, PlanProgress::Applying { before, aim });
+        self.set_plan_progress(plan, PlanProgress::Applying { before, aim });
     }
 
-    fn mark_plan(&mut self, plan: Certified<Plan>, progress: PlanProgress) {
+    fn set_plan_progress(&mut self, plan: Certified<Plan>, progress: PlanProgress) {
         let known = self.plan.as_ref().filter(|mark| mark.plan.digest() == plan.digest());
         let attempt = match known {
             None => PlanAttempt::FIRST,
@@ -454,7 +455,7 @@ impl AgentState {
 
     /// Records that an attempted change left the target unchanged. A plan that was being applied is evaluated
     /// again, and a plan that was being rolled back stays in force.
-    pub fn left_unchanged(&mut self) {
+    pub fn record_target_unchanged(&mut self) {
         if let Some(mark) = &mut self.plan
             && let PlanProgress::Applying { aim, .. } = mark.progress
         {
@@ -469,7 +470,7 @@ impl AgentState {
 
     /// Records a plan's outcome and adds the signed receipt to the outbox. The caller must persist the state
     /// before it sends the receipt.
-    pub fn conclude(
+    pub fn record_outcome(
         &mut self,
         plan: Certified<Plan>,
         progress: PlanProgress,
@@ -496,7 +497,7 @@ impl AgentState {
             lost_receipts: self.lost_receipts,
         };
         self.refused_documents = 0;
-        self.mark_plan(plan, progress);
+        self.set_plan_progress(plan, progress);
         self.outbox.push(sign_receipt(receipt.to_bytes(), key));
         self.outbox.last().expect("a receipt was just added")
     }
@@ -518,7 +519,7 @@ impl AgentState {
     }
 
     /// Removes the oldest receipt from the outbox, after replicas have accepted it.
-    pub fn receipt_accepted(&mut self) {
+    pub fn remove_accepted_receipt(&mut self) {
         if !self.outbox.is_empty() {
             self.outbox.remove(0);
         }
@@ -546,8 +547,70 @@ pub struct ReceiptDetails {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl AgentState {
+    pub fn raise_mark(&mut self, mark: &Arc<HeadHighWaterMark>) -> bool {
+        self.raise_shared_head(mark)
+    }
+
+    pub fn clear(&mut self, contradiction: Digest) -> bool {
+        self.clear_equivocation(contradiction)
+    }
+
+    pub fn left_unchanged(&mut self) {
+        self.record_target_unchanged();
+    }
+
+    pub fn conclude(
+        &mut self,
+        plan: Certified<Plan>,
+        progress: PlanProgress,
+        account: ReceiptDetails,
+        key: &SecretKey,
+    ) -> &Envelope {
+        self.record_outcome(plan, progress, account, key)
+    }
+
+    pub fn receipt_accepted(&mut self) {
+        self.remove_accepted_receipt();
+    }
+
     pub fn begin(&mut self, plan: Certified<Plan>, before: DesiredState, aim: ApplyGoal) {
         self.start_applying(plan, before, aim);
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl HeadHighWaterMark {
+    #[must_use]
+    pub fn of(head: &Certified<Head>) -> Self {
+        Self::from_head(head)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ApplyGoal {
+    #[must_use]
+    pub const fn of(self, plan: &Plan) -> DesiredState {
+        self.state_in(plan)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl AcceptedPlan {
+    #[must_use]
+    pub fn resting_state(&self) -> Option<DesiredState> {
+        self.expected_idle_state()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ReadBackResult {
+    #[must_use]
+    pub fn of(before: DesiredState, wanted: DesiredState, observed: DesiredState) -> Self {
+        Self::classify(before, wanted, observed)
     }
 }
 
@@ -567,7 +630,7 @@ mod tests {
 
     const SLOTS: fn(u32) -> DesiredState = |slots| DesiredState::Slots { slots };
 
-    fn new() -> AgentState {
+    fn new_state() -> AgentState {
         AgentState::new(committee().cluster(), target())
     }
 
@@ -582,22 +645,23 @@ mod tests {
 
     fn conclude(state: &mut AgentState) -> VerifiedReceipt {
         let progress = PlanProgress::Done { outcome: ReceiptOutcome::Applied {} };
-        let envelope =
-            state.conclude(certified_plan(&plan()), progress, receipt_details(), &agent_key()).to_json();
+        let envelope = state
+            .record_outcome(certified_plan(&plan()), progress, receipt_details(), &agent_key())
+            .to_json();
         VerifiedReceipt::verify(&envelope, &agent_key().public(), committee().cluster())
             .expect("the receipt is signed")
     }
 
     #[test]
     fn the_state_round_trips_through_bytes() {
-        let mut state = new();
+        let mut state = new_state();
         let read = |state: &AgentState| AgentState::from_bytes(&state.to_bytes(), &roots(), &target());
         assert_eq!(read(&state), Ok(state.clone()));
         assert!(state.raise_head(&certified_head(&head(7, Mode::Act))));
         state.count_refused_documents(1);
         state.start_applying(certified_plan(&plan()), SLOTS(3), ApplyGoal::Desired);
         assert_eq!(read(&state), Ok(state.clone()));
-        state.left_unchanged();
+        state.record_target_unchanged();
         assert_eq!(read(&state), Ok(state.clone()));
         conclude(&mut state);
         assert_eq!(read(&state), Ok(state.clone()));
@@ -608,7 +672,7 @@ mod tests {
 
     #[test]
     fn clearing_a_stop_needs_the_matching_digest_and_keeps_the_high_water_marks() {
-        let mut state = new();
+        let mut state = new_state();
         assert!(state.raise_head(&certified_head(&head(7, Mode::Act))));
         conclude(&mut state);
         let before = state.clone();
@@ -617,16 +681,16 @@ mod tests {
             other: certified_head(&head(7, Mode::Hold)).envelope().clone(),
         };
         state.stop(proof.clone());
-        assert!(!state.clear(Digest::ZERO));
+        assert!(!state.clear_equivocation(Digest::ZERO));
         assert_eq!(state.equivocation(), Some(&proof));
-        assert!(state.clear(proof.digest()));
+        assert!(state.clear_equivocation(proof.digest()));
         assert_eq!(state, before);
-        assert!(!state.clear(proof.digest()));
+        assert!(!state.clear_equivocation(proof.digest()));
     }
 
     #[test]
     fn another_agents_state_and_a_damaged_plan_are_refused() {
-        let mut state = new();
+        let mut state = new_state();
         state.start_applying(certified_plan(&plan()), SLOTS(3), ApplyGoal::Desired);
         let other = TargetId::new("other").expect("a valid name");
         let read = AgentState::from_bytes(&state.to_bytes(), &roots(), &other);
@@ -640,7 +704,7 @@ mod tests {
 
     #[test]
     fn the_head_high_water_mark_never_decreases() {
-        let mut state = new();
+        let mut state = new_state();
         assert!(state.raise_head(&certified_head(&head(7, Mode::Act))));
         assert!(!state.raise_head(&certified_head(&head(7, Mode::Hold))));
         assert!(!state.raise_head(&certified_head(&head(6, Mode::Act))));
@@ -649,7 +713,7 @@ mod tests {
 
     #[test]
     fn receipts_are_numbered_and_report_each_rejected_document_once() {
-        let mut state = new();
+        let mut state = new_state();
         state.count_refused_documents(1);
         state.count_refused_documents(1);
         let first = conclude(&mut state).receipt().clone();
@@ -657,13 +721,13 @@ mod tests {
         assert_eq!((first.counter, first.refused_documents), (1, 2));
         assert_eq!((second.counter, second.refused_documents), (2, 0));
         assert_eq!(state.outbox().len(), 2);
-        state.receipt_accepted();
+        state.remove_accepted_receipt();
         assert_eq!(state.outbox().len(), 1);
     }
 
     #[test]
     fn a_full_outbox_drops_the_oldest_receipts_and_counts_them() {
-        let mut state = new();
+        let mut state = new_state();
         for number in 0..MAX_PENDING_RECEIPTS + 3 {
             let reported = conclude(&mut state).receipt().lost_receipts;
             assert_eq!(reported, (number + 1).saturating_sub(MAX_PENDING_RECEIPTS) as u64);
@@ -678,7 +742,7 @@ mod tests {
 
     #[test]
     fn pending_receipts_are_signed_again_after_a_key_rotation() {
-        let mut state = new();
+        let mut state = new_state();
         let receipts = [conclude(&mut state), conclude(&mut state)].map(|signed| signed.receipt().clone());
         let before = state.clone();
         assert!(!state.sign_outbox(&agent_key()));
@@ -697,7 +761,7 @@ mod tests {
     fn the_attempt_number_increases_only_when_a_rolled_back_plan_is_reapplied() {
         let done = || PlanProgress::Done { outcome: ReceiptOutcome::Applied {} };
         let settle = |state: &mut AgentState, progress| {
-            state.conclude(certified_plan(&plan()), progress, receipt_details(), &agent_key());
+            state.record_outcome(certified_plan(&plan()), progress, receipt_details(), &agent_key());
         };
         let attempt = |state: &AgentState| state.plan().map(|mark| mark.attempt);
         let (first, second) = (Some(PlanAttempt::FIRST), Some(PlanAttempt::FIRST.next()));
@@ -707,11 +771,11 @@ mod tests {
             |state| drop(conclude(state)),
         ];
         for again in again {
-            let mut state = new();
+            let mut state = new_state();
             for _ in 0..2 {
                 state.start_applying(certified_plan(&plan()), SLOTS(3), ApplyGoal::Desired);
                 assert_eq!(attempt(&state), first);
-                state.left_unchanged();
+                state.record_target_unchanged();
             }
             settle(&mut state, done());
             state.start_applying(certified_plan(&plan()), SLOTS(6), ApplyGoal::Rollback);
@@ -729,7 +793,7 @@ mod tests {
         for (observed, expected) in
             [(6, ReadBackResult::Reached), (3, ReadBackResult::Unchanged), (5, ReadBackResult::Elsewhere)]
         {
-            assert_eq!(ReadBackResult::of(SLOTS(3), SLOTS(6), SLOTS(observed)), expected);
+            assert_eq!(ReadBackResult::classify(SLOTS(3), SLOTS(6), SLOTS(observed)), expected);
         }
     }
 }

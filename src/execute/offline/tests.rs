@@ -49,14 +49,14 @@ fn signed_head(head: &Head) -> Vec<u8> {
 }
 
 /// Returns documents in which `from` is replaced by `to` in the plan's JSON, signed by a quorum.
-fn plan_text(from: &str, to: &str) -> DocumentSet {
+fn with_edited_plan_json(from: &str, to: &str) -> DocumentSet {
     let text = String::from_utf8(plan().to_bytes()).expect("JSON is UTF-8");
     let changed = text.replacen(from, to, 1);
     assert_ne!(changed, text, "{from} does not occur in {text}");
     with_plan(changed.into_bytes(), &replica_keys())
 }
 
-fn envelope_text(from: &str, to: &str) -> DocumentSet {
+fn with_edited_envelope_json(from: &str, to: &str) -> DocumentSet {
     let text = String::from_utf8(valid_documents().plan).expect("JSON is UTF-8");
     let changed = text.replacen(from, to, 1);
     assert_ne!(changed, text, "{from} does not occur in {text}");
@@ -173,13 +173,16 @@ fn both_verifiers_reject_non_canonical_envelopes() {
     let padded = &text[payload..payload_end];
     let keyid = replica_keys()[0].public().id().to_string();
     assert_refused(vec![
-        ("a repeated signature", envelope_text(first, &format!("{first}{first}"))),
+        ("a repeated signature", with_edited_envelope_json(first, &format!("{first}{first}"))),
         ("signatures out of order", DocumentSet { plan: swapped.into_bytes(), ..valid_documents() }),
-        ("an unknown field", envelope_text("{", "{\"more\":\"\",")),
-        ("a repeated field", envelope_text("{", "{\"payloadType\":\"x\",")),
-        ("capitals in a keyid", envelope_text(&keyid, &keyid.to_uppercase())),
-        ("a line break in base64", envelope_text(padded, &format!("{}\\n{}", &padded[..4], &padded[4..]))),
-        ("more padding", envelope_text(padded, &format!("{padded}===="))),
+        ("an unknown field", with_edited_envelope_json("{", "{\"more\":\"\",")),
+        ("a repeated field", with_edited_envelope_json("{", "{\"payloadType\":\"x\",")),
+        ("capitals in a keyid", with_edited_envelope_json(&keyid, &keyid.to_uppercase())),
+        (
+            "a line break in base64",
+            with_edited_envelope_json(padded, &format!("{}\\n{}", &padded[..4], &padded[4..])),
+        ),
+        ("more padding", with_edited_envelope_json(padded, &format!("{padded}===="))),
         ("trailing data", DocumentSet { plan: format!("{text} x").into_bytes(), ..valid_documents() }),
         (
             "too large",
@@ -191,7 +194,7 @@ fn both_verifiers_reject_non_canonical_envelopes() {
 
 #[test]
 fn both_verifiers_reject_malformed_bodies_that_a_quorum_signed() {
-    let seq = |to: &str| plan_text("\"seq\":37", &format!("\"seq\":{to}"));
+    let seq = |to: &str| with_edited_plan_json("\"seq\":37", &format!("\"seq\":{to}"));
     assert_refused(vec![
         ("a float", seq("37.0")),
         ("an exponent", seq("37e0")),
@@ -203,23 +206,26 @@ fn both_verifiers_reject_malformed_bodies_that_a_quorum_signed() {
         ("a text", seq("\"37\"")),
         ("a field twice", seq("37,\"seq\":37")),
         ("not a number", seq("NaN")),
-        ("an unknown field", plan_text("{", "{\"more\":1,")),
-        ("a missing field", plan_text("\"seq\":37,", "")),
-        ("a boolean version", plan_text("\"v\":1", "\"v\":true")),
-        ("another version", plan_text("\"v\":1", "\"v\":2")),
+        ("an unknown field", with_edited_plan_json("{", "{\"more\":1,")),
+        ("a missing field", with_edited_plan_json("\"seq\":37,", "")),
+        ("a boolean version", with_edited_plan_json("\"v\":1", "\"v\":true")),
+        ("another version", with_edited_plan_json("\"v\":1", "\"v\":2")),
         (
             "a state with an extra field",
-            plan_text("{\"kind\":\"slots\",\"slots\":6}", "{\"kind\":\"slots\",\"slots\":6,\"x\":1}"),
+            with_edited_plan_json(
+                "{\"kind\":\"slots\",\"slots\":6}",
+                "{\"kind\":\"slots\",\"slots\":6,\"x\":1}",
+            ),
         ),
         (
             "a pause with slots",
-            plan_text("{\"kind\":\"slots\",\"slots\":6}", "{\"kind\":\"paused\",\"slots\":6}"),
+            with_edited_plan_json("{\"kind\":\"slots\",\"slots\":6}", "{\"kind\":\"paused\",\"slots\":6}"),
         ),
-        ("a state as a list", plan_text("{\"kind\":\"slots\",\"slots\":6}", "[\"slots\",6]")),
-        ("33 bits of slots", plan_text("\"slots\":6", "\"slots\":4294967296")),
-        ("an unknown reason", plan_text("\"threshold\"", "\"boredom\"")),
-        ("a name with a space", plan_text("extract_pool", "extract pool")),
-        ("a lone surrogate", plan_text("pool.queued_slots", "\\ud800")),
+        ("a state as a list", with_edited_plan_json("{\"kind\":\"slots\",\"slots\":6}", "[\"slots\",6]")),
+        ("33 bits of slots", with_edited_plan_json("\"slots\":6", "\"slots\":4294967296")),
+        ("an unknown reason", with_edited_plan_json("\"threshold\"", "\"boredom\"")),
+        ("a name with a space", with_edited_plan_json("extract_pool", "extract pool")),
+        ("a lone surrogate", with_edited_plan_json("pool.queued_slots", "\\ud800")),
         ("deep nesting", with_plan("[".repeat(60_000).into_bytes(), &replica_keys())),
     ]);
 }

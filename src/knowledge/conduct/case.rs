@@ -82,7 +82,7 @@ impl ReplicaSummary {
     /// Formats the measures taken against the replica as a list. If `respond` is false, marks those that are
     /// not enforced.
     #[must_use]
-    pub fn responses_in_words(&self, respond: bool) -> String {
+    pub fn format_responses(&self, respond: bool) -> String {
         comma_separated(self.responses.iter().map(|response| {
             if respond || !response.needs_consent() {
                 response.to_string()
@@ -227,7 +227,10 @@ impl VerifiedCase {
     /// Combines the envelopes returned by individual replicas. Returns `None` unless f + 1 replicas have
     /// signed the same bytes.
     #[must_use]
-    pub fn gather<'a>(answers: impl IntoIterator<Item = &'a [u8]>, committee: &Committee) -> Option<Self> {
+    pub fn combine_envelopes<'a>(
+        answers: impl IntoIterator<Item = &'a [u8]>,
+        committee: &Committee,
+    ) -> Option<Self> {
         let mut by_body: BTreeMap<Vec<u8>, BTreeMap<_, _>> = BTreeMap::new();
         let is_signed =
             |envelope: &Envelope| envelope.verify(CASE_TYPE, committee.iter().map(|(_, key)| key), 1).is_ok();
@@ -286,4 +289,22 @@ impl VerifiedCase {
 
 fn parse_envelope(bytes: &[u8]) -> Option<Envelope> {
     (bytes.len() <= MAX_CASE_BYTES).then(|| Envelope::from_large_json(bytes))?
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ReplicaSummary {
+    #[must_use]
+    pub fn responses_in_words(&self, respond: bool) -> String {
+        self.format_responses(respond)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl VerifiedCase {
+    #[must_use]
+    pub fn gather<'a>(answers: impl IntoIterator<Item = &'a [u8]>, committee: &Committee) -> Option<Self> {
+        Self::combine_envelopes(answers, committee)
+    }
 }

@@ -69,7 +69,7 @@ impl ConductPattern {
 
     /// Returns whether a replica with this pattern contributes no votes to quorums.
     #[must_use]
-    pub const fn is_without_votes(self) -> bool {
+    pub const fn contributes_no_votes(self) -> bool {
         matches!(self, Self::Absent | Self::WithholdsVotes)
     }
 }
@@ -98,5 +98,14 @@ impl fmt::Display for ActivePattern {
         } else {
             write!(f, "{pattern} ({percent} %, seen by {})", comma_separated(witnesses))
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ConductPattern {
+    #[must_use]
+    pub const fn is_without_votes(self) -> bool {
+        self.contributes_no_votes()
     }
 }

@@ -71,7 +71,7 @@ impl Reachability {
     /// Returns the connected components, largest first. More than one component means that the network is
     /// partitioned.
     #[must_use]
-    pub fn groups(&self) -> Vec<BTreeSet<ReplicaIndex>> {
+    pub fn connected_components(&self) -> Vec<BTreeSet<ReplicaIndex>> {
         let mut groups: Vec<BTreeSet<ReplicaIndex>> = Vec::new();
         for replica in self.replicas() {
             let reaches =
@@ -88,7 +88,7 @@ impl Reachability {
     #[must_use]
     pub fn bad_links(&self) -> Vec<(ReplicaIndex, ReplicaIndex)> {
         let mut pairs = Vec::new();
-        for group in self.groups() {
+        for group in self.connected_components() {
             let all = group.iter().flat_map(|one| group.range(one..).skip(1).map(|other| (*one, *other)));
             pairs.extend(all.filter(|(one, other)| self.are_linked(*one, *other) == Some(false)));
         }
@@ -99,7 +99,7 @@ impl Reachability {
     /// replica has reported.
     #[must_use]
     pub fn problems(&self) -> Vec<String> {
-        let groups = self.groups();
+        let groups = self.connected_components();
         let sides = groups.iter().map(super::comma_separated).collect::<Vec<_>>().join(" | ");
         let is_split = groups.len() > 1 && self.0.iter().any(Option::is_some);
         let links =
@@ -111,6 +111,11 @@ impl Reachability {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl Reachability {
+    #[must_use]
+    pub fn groups(&self) -> Vec<BTreeSet<ReplicaIndex>> {
+        self.connected_components()
+    }
+
     #[must_use]
     pub fn hears(&self, observer: ReplicaIndex, peer: ReplicaIndex) -> Option<bool> {
         self.receives_from(observer, peer)

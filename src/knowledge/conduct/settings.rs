@@ -62,7 +62,7 @@ impl ConductSettings {
     /// Returns the number of replicas that must observe a pattern of misbehaviour before it counts. The
     /// configured number is clamped to the committee size, which may have changed since it was set.
     #[must_use]
-    pub fn witnesses_in(&self, size: CommitteeSize) -> usize {
+    pub fn required_observers(&self, size: CommitteeSize) -> usize {
         usize::from(self.witnesses).min(size.replicas() - 1).max(size.one_honest())
     }
 
@@ -114,5 +114,14 @@ impl fmt::Display for ConductSettings {
             on(self.switch),
             format_duration(self.switch_pause_ms),
         )
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ConductSettings {
+    #[must_use]
+    pub fn witnesses_in(&self, size: CommitteeSize) -> usize {
+        self.required_observers(size)
     }
 }

@@ -87,7 +87,7 @@ impl ConductStatement {
     /// Decodes the totals. Returns `None` if no honest replica would sign them: they are too large or
     /// malformed, or are about the signer itself or a replica outside the committee.
     #[must_use]
-    pub fn read(&self, size: CommitteeSize) -> Option<ConductCounts> {
+    pub fn decode_totals(&self, size: CommitteeSize) -> Option<ConductCounts> {
         let most = size_of::<u32>() + size.replicas() * ConductCounter::VARIANTS.len() * COUNT_BYTES;
         let totals: ConductCounts =
             borsh::from_slice(self.totals.get(..).filter(|it| it.len() <= most)?).ok()?;
@@ -95,5 +95,14 @@ impl ConductStatement {
             |peer: ReplicaIndex| peer != self.signed.header.observer && peer.as_usize() < size.replicas();
         let is_sound = totals.iter().all(|(peer, _, count)| is_peer(peer) && count > 0);
         is_sound.then_some(totals)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ConductStatement {
+    #[must_use]
+    pub fn read(&self, size: CommitteeSize) -> Option<ConductCounts> {
+        self.decode_totals(size)
     }
 }

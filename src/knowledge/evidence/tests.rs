@@ -232,7 +232,11 @@ fn a_proposal_must_come_from_the_leader_and_justify_its_view() {
         let certificates = borsh::to_vec(&(quorum(justified), timeouts)).expect("it is written to memory");
         let proposal = proposal(view, b"a", &certificates);
         let evidence = Evidence::InvalidCertificate { offender: OFFENDER, proposal, certificates };
-        assert_eq!(super::is_entitled(&evidence, &committee()), expected, "{view} on {justified}, {entry:?}");
+        assert_eq!(
+            super::is_proposer_entitled(&evidence, &committee()),
+            expected,
+            "{view} on {justified}, {entry:?}"
+        );
     }
 }
 

@@ -73,18 +73,18 @@ impl PlanApprovals {
 
     /// Returns how many approvals the policy requires, and from which owners.
     #[must_use]
-    pub const fn asked(&self) -> Approvals {
+    pub const fn required_approvals(&self) -> Approvals {
         self.required
     }
 
     /// Returns the keys of the operators who have approved the plan.
-    pub fn given(&self) -> impl Iterator<Item = KeyId> {
+    pub fn approver_keys(&self) -> impl Iterator<Item = KeyId> {
         self.approvers.iter().copied()
     }
 
     /// Returns the approval deadline if the plan is still waiting for approvals at agreed time `now`.
     #[must_use]
-    pub fn awaited(&self, now: UnixMillis) -> Option<UnixMillis> {
+    pub fn pending_deadline(&self, now: UnixMillis) -> Option<UnixMillis> {
         (self.state == ApprovalState::Awaited && now <= self.deadline).then_some(self.deadline)
     }
 
@@ -112,7 +112,7 @@ impl PlanApprovals {
         owner: &str,
         operators: &'a Operators,
     ) -> Option<&'a Operator> {
-        self.given().filter_map(|key| operators.by_key(key)).find(|operator| operator.owner == owner)
+        self.approver_keys().filter_map(|key| operators.by_key(key)).find(|operator| operator.owner == owner)
     }
 
     /// Records a valid approval. Returns whether the plan is now fully approved (FOLD-G1).
@@ -167,5 +167,23 @@ impl PlanApprovals {
 
     pub(super) fn is_valid(&self) -> bool {
         self.required.needed > 0 && self.approvers.len() <= MAX_OPERATORS
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl PlanApprovals {
+    #[must_use]
+    pub const fn asked(&self) -> Approvals {
+        self.required_approvals()
+    }
+
+    pub fn given(&self) -> impl Iterator<Item = KeyId> {
+        self.approver_keys()
+    }
+
+    #[must_use]
+    pub fn awaited(&self, now: UnixMillis) -> Option<UnixMillis> {
+        self.pending_deadline(now)
     }
 }

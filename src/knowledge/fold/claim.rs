@@ -51,7 +51,7 @@ impl AgentClaim {
 
     /// Returns a copy that refers to a newer receipt with the same target state. If the metrics disagree with
     /// that state, the disagreement stays recorded (FOLD-D2).
-    pub(super) const fn repeated(self, seq: CycleNumber, receipt: Digest) -> Self {
+    pub(super) const fn with_newer_receipt(self, seq: CycleNumber, receipt: Digest) -> Self {
         Self { seq, receipt, dispute: self.dispute }
     }
 
@@ -135,8 +135,9 @@ pub(super) fn observed_sum(
         if selector.source.is_none() && !is_whole {
             return None; // MERGE-9
         }
-        let values =
-            series.selected(selector).filter_map(|statistics| statistics.get(&Statistic::Last).copied());
+        let values = series
+            .matching_values(selector)
+            .filter_map(|statistics| statistics.get(&Statistic::Last).copied());
         values.reduce(Interval::plus)
     };
     let terms: Option<Vec<Interval>> = selectors.iter().map(last).collect();

@@ -21,7 +21,7 @@ use quorate_types::{CycleNumber, Digest, Quantity, UnixMillis};
 
 /// A logged plan whose effect has not been evaluated yet.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
-pub(super) struct UnjudgedPlan {
+pub(super) struct PlanAwaitingEvaluation {
     pub(super) seq: CycleNumber,
     pub(super) plan: Digest,
     /// The deadline by which the symptom must have ended.
@@ -36,7 +36,7 @@ pub(super) struct UnjudgedPlan {
     pub(super) baseline: Vec<IndicatorObservation>,
 }
 
-impl UnjudgedPlan {
+impl PlanAwaitingEvaluation {
     /// Returns whether an agent may still apply the plan, however late: no receipt reports an outcome for it
     /// yet, and the target's mode is `Act`.
     pub(super) fn may_be_applied(&self, permit: Option<&TargetControls>) -> bool {
@@ -45,12 +45,12 @@ impl UnjudgedPlan {
 
     /// Evaluates the plan's effect after a window that ends at or after the deadline [`Self::by`] (FOLD-E2,
     /// FOLD-E3).
-    pub(super) fn judge(&self, closed: &MergedWindow, genesis: &Genesis) -> PlanEffect {
+    pub(super) fn evaluate_effect(&self, closed: &MergedWindow, genesis: &Genesis) -> PlanEffect {
         let pauses_for_events = genesis.policies.get(self.policy).is_some_and(|policy| {
             policy.indicator.statistic == Statistic::Increase
                 && policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Pause)
         });
-        match self.applied.then(|| judge_symptom(closed, genesis, self.policy, &self.baseline)) {
+        match self.applied.then(|| evaluate_symptom(closed, genesis, self.policy, &self.baseline)) {
             Some(PlanEffect::Worse) if pauses_for_events && genesis.rules.protects_pauses() => {
                 PlanEffect::Inconclusive
             } // FOLD-E11
@@ -62,7 +62,7 @@ impl UnjudgedPlan {
 
 impl TrackRecord {
     /// Adds the evaluated effect of one plan to this record of a policy's results.
-    pub(super) const fn count(&mut self, effect: PlanEffect) {
+    pub(super) const fn record_effect(&mut self, effect: PlanEffect) {
         match effect {
             PlanEffect::Better => {
                 self.better = self.better.saturating_add(1);
@@ -79,7 +79,7 @@ impl TrackRecord {
 
 impl AdviceRecord {
     /// Adds the outcome of one shadow-mode plan to this record of a policy's results.
-    pub(super) const fn count(&mut self, regret: AdviceOutcome) {
+    pub(super) const fn record_outcome(&mut self, regret: AdviceOutcome) {
         let counter = match regret {
             AdviceOutcome::Needless => &mut self.needless,
             AdviceOutcome::Regretted => &mut self.regretted,
@@ -91,13 +91,13 @@ impl AdviceRecord {
 
 /// Evaluates how a policy's symptom has developed since the baseline values `seen`, regardless of what was
 /// done in the meantime (FOLD-E3). `index` is the policy's index in the genesis.
-pub(super) fn judge_symptom(
+pub(super) fn evaluate_symptom(
     closed: &MergedWindow,
     genesis: &Genesis,
     index: usize,
     seen: &[IndicatorObservation],
 ) -> PlanEffect {
-    let judged = genesis.policies.get(index).filter(|policy| policy.is_judged());
+    let judged = genesis.policies.get(index).filter(|policy| policy.evaluates_plan_effects());
     let Some(policy) = judged else { return PlanEffect::Inconclusive };
     let reading = match closed.finality {
         Finality::Confirmed => closed.readings.get(index),
@@ -113,17 +113,17 @@ pub(super) fn judge_symptom(
     }
     match (&policy.condition, reading) {
         (Condition::Expression { expression, .. }, Some(_)) => {
-            judge_expression(expression, &genesis.readings_of(index, &closed.readings))
+            evaluate_expression_effect(expression, &genesis.readings_of(index, &closed.readings))
         }
         (
             Condition::Threshold { side, leave, .. },
             Some(IndicatorReading::Fresh(value) | IndicatorReading::Held { value, .. }),
-        ) => judge_threshold(*side, *leave, IndicatorObservation { window: closed.window, value: *value }, seen),
+        ) => evaluate_threshold_effect(*side, *leave, IndicatorObservation { window: closed.window, value: *value }, seen),
         (Condition::Absence { .. } | Condition::Inactivity { .. }, Some(IndicatorReading::Fresh(_) | IndicatorReading::Held { .. })) => PlanEffect::Better,
         (Condition::Absence { after_milli_intervals } | Condition::Inactivity { after_milli_intervals }, Some(reading @ IndicatorReading::NoSamples { .. })) => {
             let close = closed.window.close(genesis.parameters.window);
             // After windows without observations, the next sample may not be due yet.
-            let absent = reading.absent_after(close, *after_milli_intervals).is_some();
+            let absent = reading.detect_absence(close, *after_milli_intervals).is_some();
             if absent { PlanEffect::Worse } else { PlanEffect::Inconclusive }
         }
         (Condition::Threshold { .. }, Some(IndicatorReading::NoSamples { .. }))
@@ -159,7 +159,7 @@ pub(super) fn has_worsened(
 ///
 /// The effect is better if the expression is now false. Otherwise it is inconclusive, because a boolean
 /// cannot show whether the symptom has weakened.
-fn judge_expression(expression: &Expression, readings: &[IndicatorReading]) -> PlanEffect {
+fn evaluate_expression_effect(expression: &Expression, readings: &[IndicatorReading]) -> PlanEffect {
     let inputs: Vec<_> = readings.iter().map(|reading| reading.value().map(Into::into)).collect();
     match expression.value(&inputs, |_| None) {
         StepValue::Condition(Truth::None) => PlanEffect::Better,
@@ -174,7 +174,7 @@ fn judge_expression(expression: &Expression, readings: &[IndicatorReading]) -> P
 /// The symptom has ended once the value reaches `leave`, as in the detector and in the plan's `verify`. So
 /// with a `leave` of zero, a failure count of zero ends it. A symptom that has weakened, or grows more slowly
 /// than before, is not a failure, because its course without the plan is unknown.
-fn judge_threshold(
+fn evaluate_threshold_effect(
     side: ThresholdSide,
     leave: Quantity,
     now: IndicatorObservation,
@@ -200,19 +200,19 @@ fn judge_threshold(
 /// Returns whether the symptom grew at every step before the plan, and grew more slowly after it.
 fn has_slowed(side: ThresholdSide, now: IndicatorObservation, before: &[IndicatorObservation]) -> bool {
     let ([first, _, _, last], true) =
-        (before, before.is_sorted_by(|one, next| growth(side, *one, *next) > 0))
+        (before, before.is_sorted_by(|one, next| symptom_growth(side, *one, *next) > 0))
     else {
         return false;
     };
     let windows = |from: &IndicatorObservation, to: &IndicatorObservation| {
         i128::from(to.window.index().saturating_sub(from.window.index()))
     };
-    let (old, new) = (growth(side, *first, *last), growth(side, *last, now));
+    let (old, new) = (symptom_growth(side, *first, *last), symptom_growth(side, *last, now));
     new.saturating_mul(windows(first, last)) < old.saturating_mul(windows(last, &now))
 }
 
 /// Returns how much the median worsened from one window to another, in billionths.
-const fn growth(side: ThresholdSide, from: IndicatorObservation, to: IndicatorObservation) -> i128 {
+const fn symptom_growth(side: ThresholdSide, from: IndicatorObservation, to: IndicatorObservation) -> i128 {
     let risen = to.value.median.minus(from.value.median).as_nanos();
     match side {
         ThresholdSide::Above => risen,

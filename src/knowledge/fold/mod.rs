@@ -477,12 +477,14 @@ mod tests;
 pub use approvals::PlanApprovals;
 pub use conduct::{ConductState, is_standby};
 pub use epoch_context::EpochContext;
-pub use next_root::{check_ordered, check_succession, judge_root};
+pub use next_root::{check_root_may_be_ordered, check_succession, verify_next_root};
 pub use offences::{EvidenceLog, Proof, ProvenOffence};
 pub use operations::{MAX_COUNTER_JUMP, NewestOperatorRequest, OperatorState};
-pub use policies::{PolicyAdoption, PolicySignature, PolicySignatures, owners_needed, wanted_digest};
+pub use policies::{
+    PolicyAdoption, PolicySignature, PolicySignatures, owners_needed, requested_change_digest,
+};
 pub use restore_error::RestoreError;
-pub use roster::roster;
+pub use roster::build_roster;
 pub use state::{AppliedChanges, MAX_REPORT_BODY_BYTES, ReplicatedState};
 pub use target_controls::{MAX_BOUND_KEYS, MAX_KEYS_EVER_BOUND, Stop, TargetControls};
-pub use tracking::Belief;
+pub use tracking::TargetView;

@@ -27,7 +27,7 @@ const MIN_REMAINING_VALIDITY: Millis = Millis::from_secs(24 * 3600);
 /// # Errors
 /// Returns [`RootRefusal::NotClosed`] for a recovery root, [`RootRefusal::Standby`] for a standby root, and
 /// [`RootRefusal::TooFewAccept`] if too few replicas have confirmed.
-pub fn check_ordered(next: &VerifiedRoot, parties: EpochContext<'_>) -> Result<(), RootRefusal> {
+pub fn check_root_may_be_ordered(next: &VerifiedRoot, parties: EpochContext<'_>) -> Result<(), RootRefusal> {
     let EpochContext { genesis: Genesis { rules, .. }, committee, .. } = parties;
     if next.root().recovery.is_some() {
         return Err(RootRefusal::NotClosed(committee.epoch()));
@@ -36,7 +36,7 @@ pub fn check_ordered(next: &VerifiedRoot, parties: EpochContext<'_>) -> Result<(
         return Err(RootRefusal::STANDBY_TOO_SOON);
     }
     let is_known = rules.orders_roots_without_acceptance() && next.root().rules == Some(rules.number());
-    let (got, needed) = (next.accepted_by(committee), committee.size().quorum());
+    let (got, needed) = (next.count_accepting_replicas(committee), committee.size().quorum());
     if is_known || got >= needed { Ok(()) } else { Err(RootRefusal::TooFewAccept { got, needed }) }
 }
 
@@ -71,7 +71,7 @@ pub fn check_succession(
 ///
 /// # Errors
 /// Returns a [`RootRefusal`] for the first check that fails.
-pub fn judge_root(
+pub fn verify_next_root(
     envelope: &[u8],
     parties: EpochContext<'_>,
     bootstrap: Digest,
@@ -80,24 +80,25 @@ pub fn judge_root(
 ) -> Result<VerifiedRoot, RootRefusal> {
     let EpochContext { genesis, operators, committee } = parties;
     let before = PredecessorRoot { committee, operators, genesis: bootstrap };
-    let next = VerifiedRoot::following(before, envelope)
+    let next = VerifiedRoot::verify_successor(before, envelope)
         .map_err(|error| RootRefusal::NotVerified(error.to_string()))?;
     check_succession(committee, next.committee(), next.root(), now)?;
     let (least, asked) = (genesis.rules, next.root().rules.unwrap_or_default());
-    let rules = Rules::numbered(asked).filter(|rules| *rules >= least).ok_or(RootRefusal::Rules {
+    let rules = Rules::from_number(asked).filter(|rules| *rules >= least).ok_or(RootRefusal::Rules {
         asked,
         least: least.number(),
         newest: Rules::NEWEST.number(),
     })?;
     let in_force = |why: &dyn fmt::Display| RootRefusal::InForce(why.to_string());
-    let begun = Genesis { rules, ..genesis.clone() }.with(next.root().parameters);
+    let begun = Genesis { rules, ..genesis.clone() }.with_epoch_parameters(next.root().parameters);
     if !genesis.rules.roots_change_parameters() && begun.parameters != genesis.parameters {
         return Err(RootRefusal::ParametersTooSoon);
     }
     begun.check().map_err(|error| in_force(&error))?;
-    next.check_in_force(genesis).map_err(|error| in_force(&error))?;
+    next.check_current_genesis(genesis).map_err(|error| in_force(&error))?;
     let replicas: BTreeSet<KeyId> = next.committee().iter().map(|(_, key)| key.id()).collect();
-    let has_role = |key: &PublicKey| replicas.contains(&key.id()) || next.operators().has_role(key);
+    let has_role =
+        |key: &PublicKey| replicas.contains(&key.id()) || next.operators().is_operator_or_owner(key);
     let targets = genesis.targets.iter().zip(0..).filter(|(target, _)| target.kind != TargetKind::Removed);
     for (target, index) in targets {
         if operations.target(index).is_some_and(|permit| permit.agents().any(has_role)) {

@@ -84,7 +84,7 @@ pub(super) fn check_supported_by_rules(
     let OperatorAction::ChangePolicies { policies, targets, sources, times, .. } = action else {
         return Ok(());
     };
-    if let Some(why) = policies.newer_setting(rules) {
+    if let Some(why) = policies.unsupported_setting(rules) {
         return Err(OperatorRefusal::NotVerified(why.to_owned()));
     }
     let fields = [(targets.is_some(), "targets"), (sources.is_some(), "sources"), (times.is_some(), "times")];
@@ -113,7 +113,7 @@ impl OperatorState {
     pub(super) fn new(genesis: &Genesis) -> Self {
         Self {
             newest: BTreeMap::new(),
-            targets: first_permits(genesis.targets.iter()).collect(),
+            targets: initial_target_controls(genesis.targets.iter()).collect(),
             policies: PolicySignatures::default(),
             resumable: BTreeSet::new(),
         }
@@ -166,7 +166,7 @@ impl OperatorState {
     }
 
     /// Returns the newest request of each operator key.
-    pub fn newest(&self) -> impl Iterator<Item = (KeyId, NewestOperatorRequest)> {
+    pub fn newest_requests(&self) -> impl Iterator<Item = (KeyId, NewestOperatorRequest)> {
         self.newest.iter().map(|(key, newest)| (*key, *newest))
     }
 
@@ -176,7 +176,7 @@ impl OperatorState {
     ///
     /// # Errors
     /// Returns an [`OperatorRefusal`] for the first rule that the request breaks.
-    pub fn judge(
+    pub fn check_request(
         &self,
         request: &VerifiedOperatorRequest,
         parties: EpochContext<'_>,
@@ -328,7 +328,7 @@ impl OperatorState {
 
     /// Adds entries for the targets that were appended to the genesis (FOLD-F5).
     pub(super) fn add_targets(&mut self, genesis: &Genesis) {
-        self.targets.extend(first_permits(genesis.targets.iter().skip(self.targets.len())));
+        self.targets.extend(initial_target_controls(genesis.targets.iter().skip(self.targets.len())));
     }
 
     /// Marks the target at this index as removed in control cycle `cycle` (FOLD-F7).
@@ -362,9 +362,9 @@ impl OperatorState {
 
     /// Sets the target's mode for a newly logged plan, which may be applied or must wait for approvals
     /// (FOLD-O6, FOLD-G1).
-    pub(super) fn plan_logged(&mut self, index: usize, consent: Option<PlanApprovals>) {
+    pub(super) fn set_mode_for_new_plan(&mut self, index: usize, consent: Option<PlanApprovals>) {
         if let Some(permit) = self.target_mut(index) {
-            permit.plan_logged(consent);
+            permit.set_mode_for_new_plan(consent);
         }
     }
 
@@ -379,8 +379,13 @@ impl OperatorState {
     /// Consumes the counter of a receipt signed with this key (FOLD-A3). Returns `None` if the key is not
     /// bound, or the counter is already used or too old.
     #[doc(hidden)]
-    pub fn take_receipt_counter(&mut self, index: usize, key: KeyId, counter: u64) -> Option<ReceiptOrder> {
-        self.target_mut(index)?.take_receipt_counter(key, counter)
+    pub fn consume_receipt_counter(
+        &mut self,
+        index: usize,
+        key: KeyId,
+        counter: u64,
+    ) -> Option<ReceiptOrder> {
+        self.target_mut(index)?.consume_receipt_counter(key, counter)
     }
 
     /// Checks that the request is not a duplicate, and that its counter is higher than the key's newest
@@ -465,7 +470,7 @@ impl OperatorState {
         parties: EpochContext<'_>,
     ) -> Result<(usize, PublicKey), OperatorRefusal> {
         let (index, permit) = self.check_ownership(target, operator, parties.genesis)?;
-        let key = agent_key(ed25519, parties)?;
+        let key = parse_agent_key(ed25519, parties)?;
         permit.may_bind(key.id(), replaces)?;
         Ok((index, key))
     }
@@ -479,7 +484,7 @@ impl OperatorState {
         operator: &Operator,
         parties: EpochContext<'_>,
     ) -> Result<Vec<(usize, TargetControls)>, OperatorRefusal> {
-        let bind = bind.map(|raw| agent_key(raw, parties)).transpose()?;
+        let bind = bind.map(|raw| parse_agent_key(raw, parties)).transpose()?;
         let changed = |target| {
             let (index, permit) = self.check_ownership(target, operator, parties.genesis)?;
             Ok((index, permit.with_agents(bind, unbind)?))
@@ -514,7 +519,7 @@ impl OperatorState {
         let index = genesis.target_index(id).ok_or_else(unknown)?;
         let permit = self.targets.get(index).ok_or_else(unknown)?;
         let refused = |why| OperatorRefusal::NotAwaited { target: id.clone(), why };
-        let consent = permit.consent().ok_or_else(|| refused(ApprovalRefusal::NoneNeeded))?;
+        let consent = permit.plan_approvals().ok_or_else(|| refused(ApprovalRefusal::NoneNeeded))?;
         consent.check(plan, now).map_err(refused)?;
         Ok((index, consent))
     }
@@ -551,15 +556,15 @@ impl OperatorState {
         if target.owner == operator.owner {
             Ok((index, permit))
         } else {
-            Err(not_permitted(operator, target, ""))
+            Err(not_permitted_refusal(operator, target, ""))
         }
     }
 }
 
 /// Parses an agent key, and checks that it does not belong to a replica, operator or owner (FOLD-O10).
-fn agent_key(ed25519: Digest, parties: EpochContext<'_>) -> Result<PublicKey, OperatorRefusal> {
+fn parse_agent_key(ed25519: Digest, parties: EpochContext<'_>) -> Result<PublicKey, OperatorRefusal> {
     let key = PublicKey::from_bytes(ed25519.as_bytes()).map_err(OperatorRefusal::BadKey)?;
-    if parties.committee.index_of(&key).is_some() || parties.operators.has_role(&key) {
+    if parties.committee.index_of(&key).is_some() || parties.operators.is_operator_or_owner(&key) {
         return Err(OperatorRefusal::KeyTaken);
     }
     Ok(key)
@@ -588,13 +593,13 @@ fn stopped_later_refusal(target: &Target, by: KeyId, operators: &Operators) -> O
 fn nothing_to_lift_refusal(permit: &TargetControls, operator: &Operator, target: &Target) -> OperatorRefusal {
     if permit.is_stopped() {
         let also = "; only an operator of that owner, or the operator who stopped it, may resume it";
-        not_permitted(operator, target, also)
+        not_permitted_refusal(operator, target, also)
     } else {
         OperatorRefusal::NotStopped(target.id.clone())
     }
 }
 
-fn not_permitted(operator: &Operator, target: &Target, also: &'static str) -> OperatorRefusal {
+fn not_permitted_refusal(operator: &Operator, target: &Target, also: &'static str) -> OperatorRefusal {
     OperatorRefusal::NotPermitted {
         operator: operator.name.clone(),
         acts_for: operator.owner.clone(),
@@ -606,10 +611,28 @@ fn not_permitted(operator: &Operator, target: &Target, also: &'static str) -> Op
 
 /// Returns the initial state of each target. Consecutive targets with the same agent share one allocation
 /// until they are modified.
-fn first_permits<'a>(targets: impl Iterator<Item = &'a Target>) -> impl Iterator<Item = Arc<TargetControls>> {
+fn initial_target_controls<'a>(
+    targets: impl Iterator<Item = &'a Target>,
+) -> impl Iterator<Item = Arc<TargetControls>> {
     let mut last: Option<Arc<TargetControls>> = None;
     targets.map(TargetControls::initial).map(move |permit| {
         let shared = last.take().filter(|last| **last == permit).unwrap_or_else(|| Arc::new(permit));
         Arc::clone(last.insert(shared))
     })
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl OperatorState {
+    pub fn newest(&self) -> impl Iterator<Item = (KeyId, NewestOperatorRequest)> {
+        self.newest_requests()
+    }
+
+    pub fn judge(
+        &self,
+        request: &VerifiedOperatorRequest,
+        parties: EpochContext<'_>,
+    ) -> Result<(), OperatorRefusal> {
+        self.check_request(request, parties)
+    }
 }

@@ -55,13 +55,13 @@ pub struct PolicySignature {
 impl PolicySignatures {
     /// Returns how the current policies were adopted, or `None` if they are still those of the genesis.
     #[must_use]
-    pub const fn adopted(&self) -> Option<&PolicyAdoption> {
+    pub const fn adoption(&self) -> Option<&PolicyAdoption> {
         self.adopted.as_ref()
     }
 
     /// Returns the pending signatures, each with its operator's key. Expired signatures are included until
     /// the next signature arrives.
-    pub fn waiting(&self) -> impl Iterator<Item = (KeyId, PolicySignature)> {
+    pub fn pending_signatures(&self) -> impl Iterator<Item = (KeyId, PolicySignature)> {
         self.waiting.iter().map(|(key, signature)| (*key, *signature))
     }
 
@@ -150,7 +150,7 @@ pub(super) struct ValidatedChange {
 /// that signatures for it can be matched. The digest also covers the replaced values and the resulting
 /// template instances, so no signature counts for more than its signer saw.
 #[must_use]
-pub fn wanted_digest(
+pub fn requested_change_digest(
     wanted: &Genesis,
     targets: Option<&TargetList>,
     sources: Option<&SourceChange>,
@@ -164,7 +164,7 @@ pub fn wanted_digest(
     if targets.is_none() && sources.is_none() && times.is_none() {
         return policies;
     }
-    let targets = targets.map(|targets| targets.replaced(&in_force.targets));
+    let targets = targets.map(|targets| targets.pair_with_current(&in_force.targets));
     let sources = sources.map(|change| (&in_force.sources, change.sources()));
     let times = times.map(|change| (in_force.parameters, change.after));
     Digest::of_value(&(policies, targets, sources, times))
@@ -193,7 +193,7 @@ pub(super) fn validate_change(
     let (mut changed, mut required_owners) = (genesis.clone(), RequiredOwners::default());
     if let Some(change) = targets {
         changed.targets = validate_target_change(change, parties)?;
-        required_owners = change.targets.owners(&genesis.targets);
+        required_owners = change.targets.required_owners(&genesis.targets);
     }
     if let Some(change) = sources {
         changed.sources = validate_source_change(change, parties)?;
@@ -202,8 +202,12 @@ pub(super) fn validate_change(
     if let Some(change) = times {
         changed.parameters = validate_timing_change(change, genesis)?;
     }
-    let missing = || OperatorRefusal::BadPolicies("the request refers to an unchanged policy that is not among the current policies".to_owned());
-    let policies = list.policies(&genesis.declared()).ok_or_else(missing)?;
+    let missing = || {
+        OperatorRefusal::BadPolicies(
+            "the request refers to an unchanged policy that is not among the current policies".to_owned(),
+        )
+    };
+    let policies = list.resolve(&genesis.declared_policies()).ok_or_else(missing)?;
     let checked =
         changed.with_policies(&policies).and_then(|changed| changed.check_policies().map(|()| changed));
     let changed = checked.map_err(|error| OperatorRefusal::BadPolicies(error.to_string()))?;
@@ -221,7 +225,8 @@ pub(super) fn validate_change(
         // The owners of the affected targets cannot adopt such a change alone.
         required_owners.of_narrower.clear();
     }
-    let digest = wanted_digest(&changed, targets.map(|change| &change.targets), sources, times, genesis);
+    let digest =
+        requested_change_digest(&changed, targets.map(|change| &change.targets), sources, times, genesis);
     Ok(ValidatedChange { genesis: changed, digest, changes_policies, required_owners })
 }
 
@@ -245,12 +250,14 @@ fn validate_target_change(
     parties: EpochContext<'_>,
 ) -> Result<Vec<Target>, OperatorRefusal> {
     let EpochContext { genesis, operators, committee } = parties;
-    let before = change.targets.before(&genesis.targets);
+    let before = change.targets.current_definitions_digest(&genesis.targets);
     if change.before != before {
         return Err(OperatorRefusal::OtherTargets { named: change.before, in_force: before });
     }
-    let targets =
-        change.targets.targets_under(genesis.rules, &genesis.targets).map_err(OperatorRefusal::BadTargets)?;
+    let targets = change
+        .targets
+        .apply_with_rules(genesis.rules, &genesis.targets)
+        .map_err(OperatorRefusal::BadTargets)?;
     let is_new =
         |target: &&Target| target.kind != TargetKind::Removed && genesis.target_index(&target.id).is_none();
     for target in targets.iter().filter(is_new) {
@@ -258,7 +265,7 @@ fn validate_target_change(
         if !operators.iter().any(|(_, operator)| operator.owner == target.owner) {
             return refused("no operator acts for its owner, so it could never be resumed");
         }
-        if operators.has_role(&target.agent) || committee.index_of(&target.agent).is_some() {
+        if operators.is_operator_or_owner(&target.agent) || committee.index_of(&target.agent).is_some() {
             return refused("its agent uses a replica, owner or operator key; give it a separate key");
         }
     }
@@ -305,10 +312,23 @@ fn validate_timing_change(change: &TimingChange, genesis: &Genesis) -> Result<Pa
     if change.after == genesis.parameters {
         return Err(OperatorRefusal::NothingChanges);
     }
-    if !change.is_possible(&genesis.parameters) {
+    if !change.keeps_fixed_parameters(&genesis.parameters) {
         let why = "window, series_limit and checkpoint_interval can be changed only by a new root";
         return Err(OperatorRefusal::BadTimes(why.to_owned()));
     }
     change.after.check().map_err(|error| OperatorRefusal::BadTimes(error.to_string()))?;
     Ok(change.after)
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl PolicySignatures {
+    #[must_use]
+    pub const fn adopted(&self) -> Option<&PolicyAdoption> {
+        self.adoption()
+    }
+
+    pub fn waiting(&self) -> impl Iterator<Item = (KeyId, PolicySignature)> {
+        self.pending_signatures()
+    }
 }

@@ -20,7 +20,7 @@ use quorate_types::{Millis, Quantity, WindowIndex};
 /// The number of recent intervals between samples that are stored to learn a series' export interval. It is
 /// large enough that an occasional late export does not move the median, and small enough that a new export
 /// interval is learned within five exports.
-const LEARNED_DISTANCES: usize = 8;
+const MAX_STORED_INTERVALS: usize = 8;
 
 /// The number of recent values that are stored. Three steps between four values distinguish a trend from
 /// noise (FOLD-E3).
@@ -50,7 +50,8 @@ pub(super) fn increase_modes(policies: &[Policy]) -> impl Iterator<Item = Increa
         | Condition::Conservation { .. }
         | Condition::Detection { .. } => IncreaseMode::InWindow,
     };
-    let further = move |policy| std::iter::repeat_n(of(policy), policy.condition.further_indicators().len());
+    let further =
+        move |policy| std::iter::repeat_n(of(policy), policy.condition.additional_indicators().len());
     policies.iter().map(of).chain(policies.iter().flat_map(further))
 }
 
@@ -84,11 +85,11 @@ pub(super) struct IndicatorHistory {
 impl IndicatorHistory {
     /// Returns whether the numbers of stored sample intervals and values are within their limits.
     pub(super) fn is_within_limits(&self) -> bool {
-        self.distances.len() <= LEARNED_DISTANCES && self.values.len() <= REMEMBERED_VALUES
+        self.distances.len() <= MAX_STORED_INTERVALS && self.values.len() <= REMEMBERED_VALUES
     }
 
     /// Returns the newest values, oldest first.
-    pub(super) fn newest(&self) -> Vec<IndicatorObservation> {
+    pub(super) fn recent_values(&self) -> Vec<IndicatorObservation> {
         self.values.iter().copied().collect()
     }
 
@@ -105,7 +106,7 @@ impl IndicatorHistory {
 
     /// Returns the reading for a closed window and updates the history. `is_staggered` is true if some of the
     /// indicator's series are exported in other windows.
-    pub(super) fn read(
+    pub(super) fn update_and_read(
         &mut self,
         window: WindowIndex,
         finality: Finality,
@@ -117,7 +118,7 @@ impl IndicatorHistory {
         let reading = match merged {
             MergeOutcome::Value(value) => IndicatorReading::Fresh(value), // FOLD-R1
             MergeOutcome::Unknown => IndicatorReading::Unknown,           // FOLD-R1
-            MergeOutcome::NoSamples => self.without_samples(window, genesis),
+            MergeOutcome::NoSamples => self.reading_without_samples(window, genesis),
         };
         match (finality, merged) {
             (Finality::Confirmed, MergeOutcome::Value(value)) => {
@@ -137,7 +138,7 @@ impl IndicatorHistory {
 
     /// Returns the reading for a window without samples: the last value while it is recent enough to reuse,
     /// and `NoSamples` after that (FOLD-R2, FOLD-R5).
-    fn without_samples(&self, window: WindowIndex, genesis: &Genesis) -> IndicatorReading {
+    fn reading_without_samples(&self, window: WindowIndex, genesis: &Genesis) -> IndicatorReading {
         let (learned, parameters) = (self.learned_interval(), &genesis.parameters);
         let learned_interval_ms = learned.as_millis();
         let Some(IndicatorObservation { window: last, value }) = self.values.back().copied() else {
@@ -170,9 +171,9 @@ impl IndicatorHistory {
         is_staggered: bool,
         parameters: &Parameters,
     ) {
-        if let Some(distance) = self.distance_to(window, is_staggered, parameters) {
+        if let Some(distance) = self.interval_to_learn(window, is_staggered, parameters) {
             self.distances.push_back(distance.as_millis());
-            if self.distances.len() > LEARNED_DISTANCES {
+            if self.distances.len() > MAX_STORED_INTERVALS {
                 self.distances.pop_front();
             }
         }
@@ -185,7 +186,7 @@ impl IndicatorHistory {
 
     /// Returns the interval between samples to learn from a window that has samples, or `None` if the window
     /// yields no usable interval.
-    fn distance_to(
+    fn interval_to_learn(
         &self,
         window: WindowIndex,
         is_staggered: bool,
@@ -249,31 +250,37 @@ mod tests {
             } else {
                 MergeOutcome::NoSamples
             };
-            memory.read(WindowIndex::new(number), Finality::Confirmed, merged, phases.len() > 1, &genesis)
+            memory.update_and_read(
+                WindowIndex::new(number),
+                Finality::Confirmed,
+                merged,
+                phases.len() > 1,
+                &genesis,
+            )
         };
         (0..40).map(read).collect()
     }
 
-    /// FOLD-R3.
+    /// Checks rule FOLD-R3.
     #[test]
     fn the_gap_between_rounds_of_staggered_exports_is_not_an_absence() {
         for (phases, first) in
             [(&[0][..], 34), (&[0, 1], 33), (&[0, 3], 32), (&[0, 1, 2], 33), (&[0, 1, 2, 3], 32)]
         {
             let absent = (0..).zip(readings(phases)).filter_map(|(number, reading)| {
-                reading.absent_after(WindowIndex::new(number).close(WINDOW), 1_500).map(|_| number)
+                reading.detect_absence(WindowIndex::new(number).close(WINDOW), 1_500).map(|_| number)
             });
             assert_eq!(Vec::from_iter(absent), Vec::from_iter(first..40), "{phases:?}");
         }
     }
 
-    /// FOLD-R2.
+    /// Checks rule FOLD-R2.
     #[test]
-    fn staggered_values_are_held_from_the_second_round_on() {
+    fn staggered_values_are_carried_forward_from_the_second_export_round() {
         assert!(readings(&[0, 1])[6..30].iter().all(|reading| reading.value().is_some()));
     }
 
-    /// FOLD-F1.
+    /// Checks rule FOLD-F1.
     #[test]
     fn policies_that_read_one_counter_differently_have_separate_histories() {
         let (bound, hold) = (Quantity::ONE, Millis::ZERO);

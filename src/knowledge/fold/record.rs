@@ -10,8 +10,8 @@ use std::{
 };
 
 use super::{
-    claim::AgentClaim, effect::UnjudgedPlan, readings::REMEMBERED_VALUES, target_controls::TargetControls,
-    tracking::TargetTrackingState,
+    claim::AgentClaim, effect::PlanAwaitingEvaluation, readings::REMEMBERED_VALUES,
+    target_controls::TargetControls, tracking::TargetTrackingState,
 };
 use crate::{
     log::change::PlanEffect,
@@ -28,7 +28,7 @@ use quorate_types::{CycleNumber, Digest, UnixMillis};
 
 /// The number of a target's newest plans for which receipts are accepted (FOLD-A2). An agent that was down
 /// sends receipts for its last few plans. Receipts for older plans no longer reflect the target's state.
-pub(super) const ANSWERABLE_PLANS: usize = 16;
+pub(super) const MAX_PLANS_ACCEPTING_RECEIPTS: usize = 16;
 
 /// The number of receipt digests stored per target to detect duplicates (FOLD-A3). It equals the capacity of
 /// an agent's outbox, whose receipts the agent may sign again with a new key.
@@ -49,7 +49,7 @@ pub(super) struct TargetRecord {
     pub(super) newest: Option<Arc<Certified<Plan>>>,
     /// The sequence numbers and digests of the newest logged plans, oldest first.
     pub(super) answerable: VecDeque<(CycleNumber, Digest)>,
-    pub(super) pending: Option<UnjudgedPlan>,
+    pub(super) pending: Option<PlanAwaitingEvaluation>,
     /// The number of consecutive rollbacks of the same plan that were not applied.
     pub(super) unapplied_rollbacks: u32,
     /// The sequence number of the newest plan that has a logged receipt.
@@ -68,7 +68,7 @@ impl TargetRecord {
     /// Returns the record of a target that has no plan yet.
     pub(super) fn initial(target: &Target) -> Self {
         let state = TargetState {
-            state: target.kind.first_state(),
+            state: target.kind.initial_state(),
             newest_plan: Digest::ZERO,
             newest_seq: CycleNumber::ZERO,
             recent_plans: Vec::new(),
@@ -115,17 +115,17 @@ impl TargetRecord {
         });
         is_newest
             && knows_policy
-            && self.answerable.len() <= ANSWERABLE_PLANS
+            && self.answerable.len() <= MAX_PLANS_ACCEPTING_RECEIPTS
             && self.receipt_digests.len() <= MAX_RECEIPT_DIGESTS
             && self.unapplied_rollbacks <= MAX_ROLLBACK_ATTEMPTS
             && self.state.recent_plans.len() <= MAX_PLANS_PER_HOUR as usize
             && self.state.judging.is_none()
             && self.state.changing_until.is_none()
             && (self.state.contradiction.is_none() || self.claim.is_some())
-            && self.judgements_are_consistent(target, genesis)
+            && self.evaluations_are_consistent(target, genesis)
     }
 
-    fn judgements_are_consistent(&self, target: &Target, genesis: &Genesis) -> bool {
+    fn evaluations_are_consistent(&self, target: &Target, genesis: &Genesis) -> bool {
         let acts_here = |name: &String| {
             let action = genesis.policy(name).and_then(|policy| policy.action.as_ref());
             action.is_some_and(|action| action.target == target.id)
@@ -141,15 +141,15 @@ impl TargetRecord {
 
     /// Returns the policy and the evaluation deadline of the newest plan, if that plan is applied and its
     /// effect on the symptom is still to be evaluated.
-    pub(super) fn judging(&self, genesis: &Genesis) -> Option<PendingEvaluation> {
+    pub(super) fn pending_evaluation(&self, genesis: &Genesis) -> Option<PendingEvaluation> {
         let pending =
             self.pending.as_ref().filter(|pending| pending.applied && !self.newest_is_fallback())?;
-        let policy = genesis.policies.get(pending.policy).filter(|policy| policy.is_judged())?;
+        let policy = genesis.policies.get(pending.policy).filter(|policy| policy.evaluates_plan_effects())?;
         Some(PendingEvaluation { policy: policy.name.clone(), by: pending.by })
     }
 
     /// Returns the time at which the effect of the newest plan is currently due to be evaluated (FOLD-E1).
-    pub(super) fn judgement_due_at(&self, permit: Option<&TargetControls>) -> Option<UnixMillis> {
+    pub(super) fn evaluation_due_at(&self, permit: Option<&TargetControls>) -> Option<UnixMillis> {
         let (pending, newest) = self.pending.as_ref().zip(self.newest.as_ref())?;
         let expires = newest.document().expires_at;
         let by = pending.by.max(self.tracking.withdrawn_until().unwrap_or_default()); // FOLD-S7
@@ -185,7 +185,7 @@ impl TargetRecord {
         if plan.reason == PlanReason::Rollback
             && !was_applied
             && plan.preconditions.state == self.state.state
-            && permit.is_some_and(|permit| permit.lifted() < plan.seq)
+            && permit.is_some_and(|permit| permit.resumed_in_cycle() < plan.seq)
         {
             self.unapplied_rollbacks += 1;
             self.state.failed =
@@ -201,7 +201,12 @@ impl TargetRecord {
 
     /// Records the evaluated effect of the newest plan in its policy's results, and marks the plan as failed
     /// if it made things worse (FOLD-E4, FOLD-E5).
-    pub(super) fn record_effect(&mut self, pending: &UnjudgedPlan, effect: PlanEffect, genesis: &Genesis) {
+    pub(super) fn record_effect(
+        &mut self,
+        pending: &PlanAwaitingEvaluation,
+        effect: PlanEffect,
+        genesis: &Genesis,
+    ) {
         let (Some(newest), Some(policy)) = (&self.newest, genesis.policies.get(pending.policy)) else {
             return;
         };
@@ -214,7 +219,7 @@ impl TargetRecord {
             PlanReason::Rollback => return, // FOLD-E4
             PlanReason::Fallback => return, // FOLD-E9
         }
-        self.state.records.entry(policy.name.clone()).or_default().count(effect);
+        self.state.records.entry(policy.name.clone()).or_default().record_effect(effect);
         match effect {
             PlanEffect::Worse => self.state.failed = Some(to_failed_plan(newest.document())), // FOLD-E5
             PlanEffect::Better | PlanEffect::Inconclusive => {}

@@ -12,7 +12,7 @@ use quorate_types::PublicKey;
 /// Builds a shard's roster: the owners, agent keys and labels of its targets. The roster is empty if the
 /// shard does not exist.
 #[must_use]
-pub fn roster(shard: usize, genesis: &Genesis, operations: &OperatorState) -> Roster {
+pub fn build_roster(shard: usize, genesis: &Genesis, operations: &OperatorState) -> Roster {
     let targets = genesis.targets.iter().enumerate().skip(shard * SHARD_TARGETS).take(SHARD_TARGETS);
     let entries = targets.filter(|(_, target)| target.kind != TargetKind::Removed).map(|(index, target)| {
         let agents = operations.target(index).into_iter().flat_map(TargetControls::agents);
@@ -21,7 +21,7 @@ pub fn roster(shard: usize, genesis: &Genesis, operations: &OperatorState) -> Ro
             agents: agents.map(PublicKey::id).collect(),
             labels: (*target.labels).clone(),
             limits: target.kind.limits(),
-            initial: target.kind.first_state(),
+            initial: target.kind.initial_state(),
         };
         (target.id.clone(), entry)
     });

@@ -14,10 +14,10 @@ use quorate_types::Digest;
 /// The number of earlier series selections (the sets of series that reports carry) that are tracked. A
 /// replica has up to eight open windows, and each may have started under a different selection, so seven are
 /// kept besides the current one.
-const MAX_EARLIER: u8 = 7;
+const MAX_EARLIER_SELECTIONS: u8 = 7;
 
 #[derive(Clone, Debug)]
-pub(super) struct Selections {
+pub(super) struct SeriesSelectionHistory {
     current: Arc<SeriesSelection>,
     /// The digests of the earlier selections, newest first.
     earlier: Vec<Digest>,
@@ -30,9 +30,9 @@ pub(super) struct Selections {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct UnknownSelection;
 
-impl Selections {
+impl SeriesSelectionHistory {
     pub(super) fn new(genesis: &Genesis) -> Self {
-        let current = Arc::new(SeriesSelection::of(genesis));
+        let current = Arc::new(SeriesSelection::from_genesis(genesis));
         Self { ages: vec![0; current.selectors().len()], earlier: Vec::new(), current }
     }
 
@@ -42,15 +42,16 @@ impl Selections {
 
     /// Recomputes the set of series that reports must carry, after the policies or targets have changed.
     pub(super) fn update(&mut self, genesis: &Genesis) {
-        let next = SeriesSelection::of(genesis);
+        let next = SeriesSelection::from_genesis(genesis);
         if next.digest() == self.current.digest() {
             return;
         }
         let index = |selector| self.current.selectors().binary_search(selector);
-        let age = |selector| index(selector).map_or(0, |index| MAX_EARLIER.min(self.ages[index] + 1));
+        let age =
+            |selector| index(selector).map_or(0, |index| MAX_EARLIER_SELECTIONS.min(self.ages[index] + 1));
         self.ages = next.selectors().iter().map(age).collect();
         self.earlier.insert(0, self.current.digest());
-        self.earlier.truncate(MAX_EARLIER.into());
+        self.earlier.truncate(MAX_EARLIER_SELECTIONS.into());
         self.current = Arc::new(next);
     }
 
@@ -70,7 +71,7 @@ impl Selections {
     /// same snapshot.
     pub(super) fn restore(&mut self, bytes: &mut &[u8]) -> io::Result<()> {
         let (earlier, ages) = <(Vec<Digest>, Vec<u8>)>::deserialize(bytes)?;
-        if earlier.len() > MAX_EARLIER.into()
+        if earlier.len() > MAX_EARLIER_SELECTIONS.into()
             || ages.len() != self.ages.len()
             || ages.iter().any(|age| usize::from(*age) > earlier.len())
         {
@@ -85,7 +86,7 @@ impl Selections {
 }
 
 /// Omits the current selection, which is derived from the genesis.
-impl BorshSerialize for Selections {
+impl BorshSerialize for SeriesSelectionHistory {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         (&self.earlier, &self.ages).serialize(writer)
     }

@@ -13,7 +13,7 @@ use quorate_types::{TargetId, UnixMillis};
 
 /// A policy template halts only if its plans failed or were undone on at least this many targets. One or two
 /// such failures point to a problem with those targets rather than with the template.
-const MIN_SETBACKS_TO_HALT: usize = 3;
+const MIN_FAILED_TARGETS_TO_HALT: usize = 3;
 
 /// A policy template halts only if its plans failed or were undone on at least one in this many of the
 /// targets that it changed.
@@ -25,17 +25,19 @@ const MAX_LISTED_TARGETS: usize = 16;
 /// The targets on which each template's plans recently failed or were undone, and the templates that are
 /// halted as a result.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
-pub(super) struct Setbacks {
+pub(super) struct TemplateFailures {
     recent: BTreeMap<String, BTreeMap<TargetId, UnixMillis>>,
     pub(super) halts: BTreeMap<String, TemplateHalt>,
 }
 
-impl Setbacks {
+impl TemplateFailures {
     /// Records that a policy's plan failed or was undone. It counts only if the policy is a template instance
     /// that acts on its own target.
     pub(super) fn record(&mut self, policy: &str, target: &TargetId, now: UnixMillis, genesis: &Genesis) {
         let template = genesis.policy(policy).and_then(|policy| genesis.template_for(policy));
-        if let Some(Template { policy, .. }) = template.filter(|template| template.policy.acts_on_each()) {
+        if let Some(Template { policy, .. }) =
+            template.filter(|template| template.policy.acts_on_each_target())
+        {
             self.recent.entry(policy.name.clone()).or_default().insert(target.clone(), now);
         }
     }
@@ -53,7 +55,7 @@ impl Setbacks {
         self.recent.retain(|name, targets| {
             targets.retain(|_, at| now.since(*at) < PLAN_HISTORY_RETENTION);
             let template = genesis.templates().iter().find(|template| template.policy.name == *name);
-            let halts = targets.len() >= MIN_SETBACKS_TO_HALT
+            let halts = targets.len() >= MIN_FAILED_TARGETS_TO_HALT
                 && template.is_some_and(|it| targets.len() * HALT_RATIO_DENOMINATOR >= changed(it));
             if halts && !self.halts.contains_key(name) {
                 let targets: Vec<TargetId> = targets.keys().take(MAX_LISTED_TARGETS).cloned().collect();

@@ -16,7 +16,7 @@ use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
 /// The number of buckets into which a sliding period is divided. It limits the state of one sliding count to
 /// 2 KiB, however long the period is.
-const BUCKETS: u64 = 30;
+const BUCKETS_PER_PERIOD: u64 = 30;
 
 const NO_EVENTS: Interval = Interval { low: Quantity::ZERO, median: Quantity::ZERO, high: Quantity::ZERO };
 
@@ -43,7 +43,7 @@ struct EventBucket {
 impl SlidingCounts {
     /// Adds a window's value for the indicator at this index, and returns the sum over the policy's `over`
     /// period. For a policy without `over`, returns the value unchanged.
-    pub(super) fn count(
+    pub(super) fn add_and_sum(
         &mut self,
         genesis: &Genesis,
         index: usize,
@@ -70,7 +70,7 @@ impl SlidingCounts {
         *covered = (if covered.1 >= start { covered.0 } else { start }, close);
         match buckets.back_mut() {
             _ if events == NO_EVENTS => {}
-            Some(bucket) if close.since(bucket.first).times(BUCKETS) < over => {
+            Some(bucket) if close.since(bucket.first).times(BUCKETS_PER_PERIOD) < over => {
                 (bucket.last, bucket.events) = (close, bucket.events.plus(events));
             }
             Some(_) | None => buckets.push_back(EventBucket { first: close, last: close, events }),
@@ -85,7 +85,7 @@ impl SlidingCounts {
         match side {
             ThresholdSide::Below if has_gap => MergeOutcome::Unknown,
             ThresholdSide::Above if has_gap && is_bound && covered.0 > UnixMillis::ZERO => {
-                MergeOutcome::Value(sum.or_more())
+                MergeOutcome::Value(sum.without_upper_bound())
             }
             ThresholdSide::Below | ThresholdSide::Above => MergeOutcome::Value(sum),
         }
@@ -94,7 +94,7 @@ impl SlidingCounts {
     /// Returns the policies whose counted events have already been acted on (FOLD-S6). `until` returns the
     /// time up to which a policy's events were handled. A policy qualifies if some of its events precede that
     /// time, and the later events alone are below its threshold.
-    pub(super) fn answered_policies(
+    pub(super) fn policies_with_handled_events(
         &self,
         genesis: &Genesis,
         until: impl Fn(&Policy) -> Option<UnixMillis>,
@@ -129,7 +129,7 @@ impl SlidingCounts {
     pub(super) fn is_consistent_with(&self, genesis: &Genesis) -> bool {
         self.0.iter().all(|(index, count)| {
             genesis.policies.get(*index).and_then(period_and_side).is_some()
-                && count.buckets.len() as u64 <= BUCKETS + 1
+                && count.buckets.len() as u64 <= BUCKETS_PER_PERIOD + 1
         })
     }
 }
@@ -173,7 +173,8 @@ mod tests {
         };
         let mut spans = SlidingCounts::default();
         let count = |(window, merged)| {
-            let count = spans.count(&genesis, 0, (WindowIndex::new(window), Finality::Confirmed), merged);
+            let count =
+                spans.add_and_sum(&genesis, 0, (WindowIndex::new(window), Finality::Confirmed), merged);
             assert!(spans.is_consistent_with(&genesis));
             count
         };
@@ -184,7 +185,8 @@ mod tests {
     fn an_above_count_is_known_immediately_and_a_below_count_only_after_a_full_period() {
         use MergeOutcome::{NoSamples, Unknown};
         let windows = [NoSamples, value(2), NoSamples, value(1), Unknown, NoSamples, NoSamples, NoSamples];
-        let at_least = |events| MergeOutcome::Value(Interval::point(Quantity::from_i64(events)).or_more());
+        let at_least =
+            |events| MergeOutcome::Value(Interval::point(Quantity::from_i64(events)).without_upper_bound());
         let above = [NoSamples, value(2), value(2), value(3), Unknown, at_least(1), at_least(0), value(0)];
         let below = [NoSamples, Unknown, Unknown, value(3), Unknown, Unknown, Unknown, value(0)];
         assert_eq!(counts(ThresholdSide::Above, 3, windows), above);

@@ -26,7 +26,7 @@ use super::{
     offences::EvidenceLog,
     operations::{OperatorState, RequestEffects, check_supported_by_rules},
     readings::IndicatorHistory,
-    selections::Selections,
+    selections::SeriesSelectionHistory,
     sliding_counts::SlidingCounts,
     target_controls::TargetControls,
     targets::TargetTable,
@@ -77,7 +77,7 @@ pub struct ReplicatedState {
     /// The indexes of the current policies, keyed by the policy digest that plans use.
     policies: BTreeMap<Digest, usize>,
     agreed: AgreedTime,
-    selections: Selections,
+    selections: SeriesSelectionHistory,
     windows: OpenWindows,
     /// The history of each indicator, in indicator order.
     histories: Vec<IndicatorHistory>,
@@ -102,18 +102,18 @@ pub struct AppliedChanges {
 
 impl AppliedChanges {
     /// Returns the windows that closed, oldest first. Detectors process all of them.
-    pub fn closed(&self) -> impl Iterator<Item = &MergedWindow> {
-        self.changes.iter().filter_map(as_closed)
+    pub fn closed_windows(&self) -> impl Iterator<Item = &MergedWindow> {
+        self.changes.iter().filter_map(as_closed_window)
     }
 
     /// Returns the newest window that closed. Only this window may produce plans.
     #[must_use]
     pub fn newest_closed(&self) -> Option<&MergedWindow> {
-        self.changes.iter().rev().find_map(as_closed)
+        self.changes.iter().rev().find_map(as_closed_window)
     }
 }
 
-const fn as_closed(change: &FoldChange) -> Option<&MergedWindow> {
+const fn as_closed_window(change: &FoldChange) -> Option<&MergedWindow> {
     match change {
         FoldChange::WindowClosed(closed) => Some(closed),
         FoldChange::TimeMoved(_)
@@ -156,7 +156,7 @@ impl ReplicatedState {
             policies: indexes_by_digest(&genesis.policies),
             agreed: AgreedTime::new(committee.size()),
             windows: OpenWindows::default(),
-            selections: Selections::new(&genesis),
+            selections: SeriesSelectionHistory::new(&genesis),
             histories: vec![IndicatorHistory::default(); genesis.indicators().count()],
             sliding_counts: SlidingCounts::default(),
             cycle: CycleNumber::ZERO,
@@ -189,7 +189,7 @@ impl ReplicatedState {
         if body.size_bytes() > 0
             && let Some(known) = self.windows.summary(body.digest())
         {
-            body.share(known);
+            body.cache_summary(known);
         }
         let command = ControlCommand::decode(head, body);
         if !matches!(
@@ -241,11 +241,11 @@ impl ReplicatedState {
 
     /// Records the shadow-mode plan that a policy produced in the control cycle that just ran (FOLD-E7). If
     /// it replaces an earlier shadow-mode plan, returns the score of that plan.
-    pub fn advise(&mut self, policy: &str, advice: &Advice) -> Option<FoldChange> {
+    pub fn record_advice(&mut self, policy: &str, advice: &Advice) -> Option<FoldChange> {
         let index = self.genesis.target_index(&advice.plan().target)?;
         let indicator = self.genesis.policy_index(policy)?;
         let seen = newest_values(&self.histories)(indicator); // FOLD-E3
-        self.targets.advise(index, policy, advice, seen)
+        self.targets.record_advice(index, policy, advice, seen)
     }
 
     /// Returns the state of the target at this index in the genesis.
@@ -256,7 +256,7 @@ impl ReplicatedState {
 
     /// Returns the newest plan of the target at this index, if that plan has no logged receipt.
     #[must_use]
-    pub fn unreported(&self, index: usize) -> Option<&Certified<Plan>> {
+    pub fn plan_without_receipt(&self, index: usize) -> Option<&Certified<Plan>> {
         self.targets.plan_without_receipt(index)
     }
 
@@ -301,7 +301,7 @@ impl ReplicatedState {
     fn targets_awaiting_approval(&self, now: UnixMillis) -> BTreeMap<TargetId, UnixMillis> {
         let permits = self.genesis.targets.iter().zip(0..);
         let awaiting = permits.filter_map(|(target, index)| {
-            let until = self.operations.target(index)?.consent()?.awaited(now)?;
+            let until = self.operations.target(index)?.plan_approvals()?.pending_deadline(now)?;
             Some((target.id.clone(), until))
         });
         awaiting.collect()
@@ -311,9 +311,9 @@ impl ReplicatedState {
     /// time (rule FOLD-W10). `clock` is its local time, and `reported` is the newest time that it has
     /// submitted.
     #[must_use]
-    pub fn wants_tick(&self, replica: ReplicaIndex, reported: UnixMillis, clock: UnixMillis) -> bool {
+    pub fn should_submit_tick(&self, replica: ReplicaIndex, reported: UnixMillis, clock: UnixMillis) -> bool {
         let (size, parameters) = (self.committee.size(), &self.genesis.parameters);
-        self.windows.wants_tick(replica, reported, clock, size, &self.agreed, parameters)
+        self.windows.should_submit_tick(replica, reported, clock, size, &self.agreed, parameters)
     }
 
     /// Returns the state root: the digest of the canonical encoding of the whole state.
@@ -403,19 +403,19 @@ impl ReplicatedState {
     fn apply_operator_request(&mut self, envelope: &[u8], changes: &mut Vec<FoldChange>) {
         let (cluster, epoch) = (self.committee.cluster(), self.committee.epoch());
         let rules = self.genesis.rules;
-        let request =
-            match VerifiedOperatorRequest::verify_under(rules, envelope, &self.operators, cluster, epoch) {
-                Ok(request) => request,
-                Err(error) => {
-                    let why = OperatorRefusal::NotVerified(error.to_string());
-                    changes.push(FoldChange::OperatorRequestRefused { request: None, why }); // FOLD-O1
-                    return;
-                }
-            };
+        let verified =
+            VerifiedOperatorRequest::verify_with_rules(rules, envelope, &self.operators, cluster, epoch);
+        let request = match verified {
+            Ok(request) => request,
+            Err(error) => {
+                let why = OperatorRefusal::NotVerified(error.to_string());
+                changes.push(FoldChange::OperatorRequestRefused { request: None, why }); // FOLD-O1
+                return;
+            }
+        };
         let parties =
             EpochContext { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };
-        let has_plan =
-            |position| self.targets.newest_seq(position).is_some_and(|seq| seq > CycleNumber::ZERO);
+        let has_plan = |index| self.targets.newest_seq(index).is_some_and(|seq| seq > CycleNumber::ZERO);
         if let Err(why) = check_supported_by_rules(&request, rules) {
             changes.push(FoldChange::OperatorRequestRefused { request: None, why }); // FOLD-O1
             return;
@@ -456,11 +456,10 @@ impl ReplicatedState {
                 let request = Box::new(request);
                 changes.push(FoldChange::OperatorRequestLogged { request, heads: numbers });
                 changes.extend(heads.into_iter().chain(facts.into_iter().map(FoldChange::from)));
-                let denied = |position: &&usize| {
-                    self.operations.target(**position).is_some_and(TargetControls::is_denied)
-                };
-                for position in target_indexes.iter().filter(denied) {
-                    changes.extend(self.targets.abandon_plan(*position, now, &self.genesis)); // FOLD-G4, FOLD-G5
+                let denied =
+                    |index: &&usize| self.operations.target(**index).is_some_and(TargetControls::is_denied);
+                for index in target_indexes.iter().filter(denied) {
+                    changes.extend(self.targets.abandon_plan(*index, now, &self.genesis)); // FOLD-G4, FOLD-G5
                 }
                 if let Some((wanted, requests)) = adopted {
                     self.change_policies(wanted, &requests, changes);
@@ -508,5 +507,31 @@ impl ReplicatedState {
 
 /// Returns a function that maps an indicator's index to its newest values, oldest first.
 fn newest_values(memories: &[IndicatorHistory]) -> impl Fn(usize) -> Vec<IndicatorObservation> {
-    |index| memories.get(index).map_or_else(Vec::new, IndicatorHistory::newest)
+    |index| memories.get(index).map_or_else(Vec::new, IndicatorHistory::recent_values)
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl AppliedChanges {
+    pub fn closed(&self) -> impl Iterator<Item = &MergedWindow> {
+        self.closed_windows()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ReplicatedState {
+    pub fn advise(&mut self, policy: &str, advice: &Advice) -> Option<FoldChange> {
+        self.record_advice(policy, advice)
+    }
+
+    #[must_use]
+    pub fn unreported(&self, index: usize) -> Option<&Certified<Plan>> {
+        self.plan_without_receipt(index)
+    }
+
+    #[must_use]
+    pub fn wants_tick(&self, replica: ReplicaIndex, reported: UnixMillis, clock: UnixMillis) -> bool {
+        self.should_submit_tick(replica, reported, clock)
+    }
 }

@@ -130,20 +130,20 @@ impl TargetControls {
     /// Returns whether a receipt with this counter would be the key's newest or a late one. Returns `None` if
     /// the key is not bound, or the counter is already used or too old (FOLD-A3).
     #[must_use]
-    pub fn receipt_turn(&self, key: KeyId, counter: u64) -> Option<ReceiptOrder> {
+    pub fn classify_receipt_counter(&self, key: KeyId, counter: u64) -> Option<ReceiptOrder> {
         self.agents.get(&key).filter(|agent| agent.bound)?.classify_counter(counter)
     }
 
     /// Returns the control cycle in which the last stop was lifted. Plans decided up to that cycle are
     /// refused (FOLD-O7).
     #[must_use]
-    pub const fn lifted(&self) -> CycleNumber {
+    pub const fn resumed_in_cycle(&self) -> CycleNumber {
         self.resumed_in_cycle
     }
 
     /// Returns the approvals of the newest plan, if it needs any.
     #[must_use]
-    pub const fn consent(&self) -> Option<&PlanApprovals> {
+    pub const fn plan_approvals(&self) -> Option<&PlanApprovals> {
         self.approvals.as_ref()
     }
 
@@ -157,7 +157,7 @@ impl TargetControls {
 
     /// Sets the mode for a newly logged plan: waiting if it needs approvals, and act otherwise (FOLD-O6,
     /// FOLD-G1).
-    pub(super) fn plan_logged(&mut self, consent: Option<PlanApprovals>) {
+    pub(super) fn set_mode_for_new_plan(&mut self, consent: Option<PlanApprovals>) {
         self.mode = if consent.is_some() { Mode::Waiting } else { Mode::Act };
         self.approvals = consent;
     }
@@ -289,7 +289,7 @@ impl TargetControls {
 
     /// Consumes the counter of a receipt signed with this key (FOLD-A3). Returns `None` if the key is not
     /// bound, or the counter is already used or too old.
-    pub(super) fn take_receipt_counter(&mut self, key: KeyId, counter: u64) -> Option<ReceiptOrder> {
+    pub(super) fn consume_receipt_counter(&mut self, key: KeyId, counter: u64) -> Option<ReceiptOrder> {
         self.agents.get_mut(&key).filter(|agent| agent.bound)?.consume_counter(counter)
     }
 
@@ -366,5 +366,24 @@ const fn replay_window_bit(distance: u64) -> Option<u64> {
     match distance {
         1..=64 => Some(1 << (distance - 1)),
         _ => None,
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl TargetControls {
+    #[must_use]
+    pub fn receipt_turn(&self, key: KeyId, counter: u64) -> Option<ReceiptOrder> {
+        self.classify_receipt_counter(key, counter)
+    }
+
+    #[must_use]
+    pub const fn lifted(&self) -> CycleNumber {
+        self.resumed_in_cycle()
+    }
+
+    #[must_use]
+    pub const fn consent(&self) -> Option<&PlanApprovals> {
+        self.plan_approvals()
     }
 }

@@ -16,12 +16,12 @@ use std::{
 
 use super::{
     claim::{self, AgentClaim},
-    effect::{UnjudgedPlan, has_worsened, judge_symptom},
+    effect::{PlanAwaitingEvaluation, evaluate_symptom, has_worsened},
     operations::OperatorState,
-    record::{ANSWERABLE_PLANS, MAX_RECEIPT_DIGESTS, TargetRecord},
+    record::{MAX_PLANS_ACCEPTING_RECEIPTS, MAX_RECEIPT_DIGESTS, TargetRecord},
     restore_error::RestoreError,
-    roster::roster,
-    setbacks::Setbacks,
+    roster::build_roster,
+    setbacks::TemplateFailures,
     target_controls::TargetControls,
 };
 use crate::{
@@ -40,7 +40,7 @@ use quorate_documents::{
     genesis::{ChangingTargets, Genesis, MAX_PLANS_PER_HOUR, PLAN_HISTORY_RETENTION},
     head::{Head, HeadEntry, Mode, SHARD_TARGETS},
     plan::{DesiredState, Plan, PlanReason},
-    policy::{Policy, Selector, Target, TargetKind, notice_name},
+    policy::{Policy, Selector, Target, TargetKind, notification_name},
     receipt::{Receipt, ReceiptOutcome},
 };
 use quorate_types::{
@@ -64,7 +64,7 @@ pub(super) struct TargetTable {
     /// A cache of the digest of each shard's roster (its targets' owners, agent keys and labels), filled when
     /// a head first needs it. It is derived from the rest of the state and is not encoded.
     rosters: Vec<OnceLock<Digest>>,
-    setbacks: Setbacks,
+    setbacks: TemplateFailures,
 }
 
 /// The encoding of the targets in a snapshot. The envelopes of the newest plans are stored separately from
@@ -94,7 +94,7 @@ impl TargetTable {
             slot: None,
             changing: None,
             rosters: vec![OnceLock::new(); shards],
-            setbacks: Setbacks::default(),
+            setbacks: TemplateFailures::default(),
         }
     }
 
@@ -133,7 +133,7 @@ impl TargetTable {
         if records.len() != genesis.targets.len() || envelopes.len() != records.len() {
             return Err(RestoreError::Unsound("it does not have exactly one record per target"));
         }
-        if numbers.len() != shards || !log.is_sound() {
+        if numbers.len() != shards || !log.is_well_formed() {
             return Err(RestoreError::Unsound(
                 "it does not have one head number per shard, or its plan log is invalid",
             ));
@@ -141,7 +141,7 @@ impl TargetTable {
         for ((record, envelope), target) in records.iter_mut().zip(envelopes).zip(&genesis.targets) {
             record.newest = match envelope {
                 Some(envelope) => {
-                    let certified = Certified::verify_of_any(&envelope, committees()); // FOLD-N3
+                    let certified = Certified::verify_with_any_committee(&envelope, committees()); // FOLD-N3
                     let certified = certified.map_err(|error| RestoreError::Malformed(error.to_string()))?;
                     Some(Arc::new(certified))
                 }
@@ -154,7 +154,15 @@ impl TargetTable {
             }
         }
         let rosters = vec![OnceLock::new(); shards];
-        Ok(Self { records, log, numbers, slot, changing: None, rosters, setbacks: Setbacks::default() })
+        Ok(Self {
+            records,
+            log,
+            numbers,
+            slot,
+            changing: None,
+            rosters,
+            setbacks: TemplateFailures::default(),
+        })
     }
 
     /// Returns the newest logged plan of each target that has one.
@@ -172,7 +180,7 @@ impl TargetTable {
         self.records.iter().zip(&genesis.targets).enumerate().map(move |(index, (record, target))| {
             let mut state = record.state.clone();
             drop_old_plans(&mut state.recent_plans, now);
-            state.judging = record.judging(genesis);
+            state.judging = record.pending_evaluation(genesis);
             state.changing_until = record.changing_until(target, operations.target(index), now);
             state
         })
@@ -241,7 +249,7 @@ impl TargetTable {
             // Fail safe: a target without a permit is on hold.
             mode: operations.target(index).map_or(Mode::Hold, TargetControls::mode),
         });
-        let digest = || roster(shard, genesis, operations).digest();
+        let digest = || build_roster(shard, genesis, operations).digest();
         let roster = || self.rosters.get(shard).map_or_else(digest, |kept| *kept.get_or_init(digest));
         let has_roster = genesis.rules.heads_carry_rosters(); // FOLD-H4
         Some(Head {
@@ -281,7 +289,7 @@ impl TargetTable {
 
     /// Returns the targets that have a change in progress (FOLD-P6). The result is cached, so only the first
     /// plan of a batch scans all targets.
-    fn changing(
+    fn changing_targets(
         &mut self,
         genesis: &Genesis,
         operations: &OperatorState,
@@ -331,7 +339,7 @@ impl TargetTable {
         now: UnixMillis,
     ) -> Result<Option<FoldChange>, PlanRefusal> {
         let by = genesis.policies.get(policy).ok_or(PlanRefusal::UnknownPolicy)?;
-        let too_many = self.changing(genesis, operations, now).exceeded_limit(genesis, by, index);
+        let too_many = self.changing_targets(genesis, operations, now).exceeded_limit(genesis, by, index);
         let record = self.records.get_mut(index).ok_or(PlanRefusal::UnknownTarget)?;
         let (plan, digest) = (certified.document(), certified.digest());
         if digest == record.state.newest_plan {
@@ -351,7 +359,7 @@ impl TargetTable {
         record.track_plan(now);
         let superseded = record.pending.take().map(|pending| {
             record.record_effect(&pending, PlanEffect::Inconclusive, genesis); // FOLD-E4
-            effect_settled(&plan.target, &pending, PlanEffect::Inconclusive)
+            effect_evaluated_change(&plan.target, &pending, PlanEffect::Inconclusive)
         });
         record.state.failed = None; // FOLD-E5
         if plan.reason != PlanReason::Rollback {
@@ -360,7 +368,7 @@ impl TargetTable {
         record.newest = Some(Arc::new(certified.clone()));
         record.state.newest_plan = digest;
         record.state.newest_seq = plan.seq;
-        record.pending = Some(UnjudgedPlan {
+        record.pending = Some(PlanAwaitingEvaluation {
             seq: plan.seq,
             plan: digest,
             by: plan.verify.by,
@@ -369,7 +377,7 @@ impl TargetTable {
             answered: false,
             baseline,
         });
-        push_bounded(&mut record.answerable, (plan.seq, digest), ANSWERABLE_PLANS);
+        push_bounded(&mut record.answerable, (plan.seq, digest), MAX_PLANS_ACCEPTING_RECEIPTS);
         drop_old_plans(&mut record.state.recent_plans, now);
         let (from, to) = (plan.preconditions.state, plan.desired);
         record.state.recent_plans.push(RecentPlan {
@@ -396,7 +404,7 @@ impl TargetTable {
         receipt: &Receipt,
     ) -> Result<(), ReceiptRefusal> {
         let record = self.records.get(index).ok_or(ReceiptRefusal::UnknownTarget)?;
-        if !target.kind.can_be(receipt.after) {
+        if !target.kind.accepts_state_kind(receipt.after) {
             let why = "the receipt's `after` state is not valid for this kind of target".to_owned();
             return Err(ReceiptRefusal::NotVerified(why)); // FOLD-A1
         }
@@ -432,7 +440,7 @@ impl TargetTable {
             record.reported = receipt.seq;
             record.claim = match record.claim {
                 Some(claimed) if record.state.state == receipt.after => {
-                    Some(claimed.repeated(receipt.seq, body)) // FOLD-D2
+                    Some(claimed.with_newer_receipt(receipt.seq, body)) // FOLD-D2
                 }
                 Some(_) | None => {
                     record.state.contradiction = None; // FOLD-D2
@@ -443,7 +451,7 @@ impl TargetTable {
         }
         if let DesiredState::Told { policy, since } = receipt.after
             && let Some((_, record)) =
-                record.state.records.iter_mut().find(|(name, _)| notice_name(name) == Some(policy))
+                record.state.records.iter_mut().find(|(name, _)| notification_name(name) == Some(policy))
         {
             record.told = Some(since); // FOLD-A5
         }
@@ -496,7 +504,7 @@ impl TargetTable {
     }
 
     /// Evaluates the effect of each plan that is due in this closed window (FOLD-E1).
-    pub(super) fn settle_effects(
+    pub(super) fn evaluate_due_plans(
         &mut self,
         closed: &MergedWindow,
         genesis: &Genesis,
@@ -506,12 +514,12 @@ impl TargetTable {
         let mut changes = Vec::new();
         for (index, (record, target)) in self.records.iter_mut().zip(&genesis.targets).enumerate() {
             let permit = operations.target(index);
-            let is_due = record.judgement_due_at(permit).is_some_and(|due| end >= due);
+            let is_due = record.evaluation_due_at(permit).is_some_and(|due| end >= due);
             let Some(pending) = record.pending.take_if(|_| is_due) else { continue };
             let effect = if record.newest_is_fallback() {
                 PlanEffect::Inconclusive
             } else {
-                pending.judge(closed, genesis)
+                pending.evaluate_effect(closed, genesis)
             };
             let is_rollback =
                 record.newest.as_ref().is_some_and(|plan| plan.document().reason == PlanReason::Rollback);
@@ -521,7 +529,7 @@ impl TargetTable {
             }
             record.record_effect(&pending, effect, genesis);
             record.retry_rollback(permit); // FOLD-E4
-            changes.push(effect_settled(&target.id, &pending, effect));
+            changes.push(effect_evaluated_change(&target.id, &pending, effect));
         }
         changes
     }
@@ -541,9 +549,11 @@ impl TargetTable {
         for (record, target) in self.records.iter_mut().zip(&genesis.targets) {
             if let Some(pending) = record.pending.take() {
                 match place_now(pending.policy) {
-                    Some(policy) => record.pending = Some(UnjudgedPlan { policy, ..pending }),
+                    Some(policy) => record.pending = Some(PlanAwaitingEvaluation { policy, ..pending }),
                     // FOLD-F3
-                    None => changes.push(effect_settled(&target.id, &pending, PlanEffect::Inconclusive)),
+                    None => {
+                        changes.push(effect_evaluated_change(&target.id, &pending, PlanEffect::Inconclusive));
+                    }
                 }
             }
             record.state.records.retain(|name, _| stays(name)); // FOLD-F4
@@ -557,7 +567,7 @@ impl TargetTable {
 
     /// Records a policy's shadow-mode plan (FOLD-E7). `seen` holds the newest values of the policy's
     /// indicator. If the plan replaces an earlier shadow-mode plan, returns the score of the earlier one.
-    pub(super) fn advise(
+    pub(super) fn record_advice(
         &mut self,
         index: usize,
         policy: &str,
@@ -576,8 +586,8 @@ impl TargetTable {
             seen,
         };
         let superseded = record.standing.replace(standing)?;
-        record.count(AdviceOutcome::Unknown);
-        Some(advice_scored(policy, &plan.target, superseded, AdviceOutcome::Unknown))
+        record.record_outcome(AdviceOutcome::Unknown);
+        Some(advice_scored_change(policy, &plan.target, superseded, AdviceOutcome::Unknown))
     }
 
     /// Scores each shadow-mode plan whose deadline falls in this closed window, by what happened to its
@@ -592,10 +602,10 @@ impl TargetTable {
                 let index = genesis.policy_index(name);
                 let is_untouched = present == (advice.from, advice.newest_plan, None);
                 let regret = index.filter(|_| is_untouched).map_or(AdviceOutcome::Unknown, |index| {
-                    judge_symptom(closed, genesis, index, &advice.seen).into()
+                    evaluate_symptom(closed, genesis, index, &advice.seen).into()
                 });
-                record.count(regret);
-                changes.push(advice_scored(name, &target.id, advice, regret));
+                record.record_outcome(regret);
+                changes.push(advice_scored_change(name, &target.id, advice, regret));
             }
         }
         changes
@@ -603,7 +613,7 @@ impl TargetTable {
 
     /// Compares the states that agents reported with this window's series, and returns a finding for each
     /// contradiction (FOLD-D1 to FOLD-D4).
-    pub(super) fn compare_claims(
+    pub(super) fn check_reported_states(
         &mut self,
         closed: &MergedWindow,
         genesis: &Genesis,
@@ -661,7 +671,7 @@ impl TargetTable {
             plan.at = now;
         }
         record.record_effect(&pending, PlanEffect::Inconclusive, genesis);
-        Some(effect_settled(&target.id, &pending, PlanEffect::Inconclusive))
+        Some(effect_evaluated_change(&target.id, &pending, PlanEffect::Inconclusive))
     }
 
     /// Clears the target's failed plan, because its rollback may violate the target's new limits (FOLD-F6).
@@ -683,7 +693,7 @@ impl TargetTable {
     }
 }
 
-fn advice_scored(
+fn advice_scored_change(
     policy: &str,
     target: &TargetId,
     advice: PendingAdvice,
@@ -697,7 +707,11 @@ fn advice_scored(
     }
 }
 
-fn effect_settled(target: &TargetId, pending: &UnjudgedPlan, effect: PlanEffect) -> FoldChange {
+fn effect_evaluated_change(
+    target: &TargetId,
+    pending: &PlanAwaitingEvaluation,
+    effect: PlanEffect,
+) -> FoldChange {
     FoldChange::EffectSettled { target: target.clone(), seq: pending.seq, plan: pending.plan, effect }
 }
 

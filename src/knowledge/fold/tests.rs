@@ -68,10 +68,10 @@ struct FoldHarness {
 
 impl FoldHarness {
     fn new(n: u8) -> Self {
-        Self::with(n, genesis())
+        Self::with_genesis(n, genesis())
     }
 
-    fn with(n: u8, genesis: Genesis) -> Self {
+    fn with_genesis(n: u8, genesis: Genesis) -> Self {
         let keys: Vec<SecretKey> = (0..n).map(|seed| SecretKey::from_seed(&[seed + 1; 32])).collect();
         let members = keys.iter().map(SecretKey::public).collect();
         let committee = Committee::new(Digest::of(b"cluster"), Epoch::new(1), members).expect("keys differ");
@@ -82,19 +82,19 @@ impl FoldHarness {
     }
 
     /// Creates a committee of `n` replicas that have all submitted the clock reading [`START_SECS`].
-    fn started(n: u8) -> Self {
+    fn with_agreed_time(n: u8) -> Self {
         let mut replicas = Self::new(n);
-        replicas.all_tick(START_SECS);
+        replicas.tick_all_replicas(START_SECS);
         replicas
     }
 
-    fn all_tick(&mut self, seconds: u64) -> Vec<AppliedChanges> {
+    fn tick_all_replicas(&mut self, seconds: u64) -> Vec<AppliedChanges> {
         (0..self.keys.len()).map(|replica| self.tick(replica, seconds)).collect()
     }
 
     fn apply(&mut self, command: ControlCommand) -> AppliedChanges {
         let encoded = command.encode();
-        self.state.apply(&encoded.head, &SharedBody::of(&encoded.body))
+        self.state.apply(&encoded.head, &SharedBody::new(&encoded.body))
     }
 
     fn tick_command(&self, replica: usize, time: UnixMillis) -> ControlCommand {
@@ -133,7 +133,7 @@ impl FoldHarness {
     }
 
     /// Submits a report from every replica two seconds after the window ends, and returns the closed window.
-    fn full_window(&mut self, window: u64, summary: &WindowSummary) -> MergedWindow {
+    fn close_window_with_all_reports(&mut self, window: u64, summary: &WindowSummary) -> MergedWindow {
         let seconds = (window + 1) * 10 + 2;
         let applied = (0..self.keys.len()).map(|replica| self.report(replica, window, seconds, summary));
         let last = applied.last().expect("there is a replica");
@@ -147,7 +147,7 @@ impl FoldHarness {
         Envelope::new(PLAN_TYPE, body, self.keys.iter().take(signers).map(sign).collect()).to_json()
     }
 
-    fn log(&mut self, plan: &Plan) -> AppliedChanges {
+    fn log_plan(&mut self, plan: &Plan) -> AppliedChanges {
         let envelope = self.certify(plan, self.state.committee().size().quorum());
         self.apply(ControlCommand::Certified { envelope })
     }
@@ -329,7 +329,7 @@ fn heads(applied: &AppliedChanges) -> Vec<&Head> {
     heads
 }
 
-fn refusal(applied: &AppliedChanges) -> Option<ReportRefusal> {
+fn first_report_refusal(applied: &AppliedChanges) -> Option<ReportRefusal> {
     applied.changes.iter().find_map(|change| {
         let FoldChange::ReportRefused { why, .. } = change else { return None };
         Some(*why)
@@ -353,16 +353,19 @@ fn gaps(applied: &AppliedChanges) -> Vec<(u64, u64, u64)> {
     applied.changes.iter().filter_map(gap).collect()
 }
 
-fn closed(applied: &AppliedChanges) -> Vec<(u64, u64, Finality)> {
-    applied.closed().map(|closed| (closed.window.index(), closed.cycle.number(), closed.finality)).collect()
+fn closed_windows(applied: &AppliedChanges) -> Vec<(u64, u64, Finality)> {
+    applied
+        .closed_windows()
+        .map(|closed| (closed.window.index(), closed.cycle.number(), closed.finality))
+        .collect()
 }
 
 // C: commands
 
-/// FOLD-C1.
+/// Checks rule FOLD-C1.
 #[test]
 fn malformed_commands_change_nothing() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let root = replicas.state.root();
     let tick = replicas.tick_command(0, at(START_SECS + 1)).encode();
     let cases: [(&[u8], &[u8]); 5] = [
@@ -373,29 +376,29 @@ fn malformed_commands_change_nothing() {
         (&tick.head, b"a tick has no body"),
     ];
     for (head, body) in cases {
-        assert_eq!(replicas.state.apply(head, &SharedBody::of(body)).changes, [FoldChange::Malformed]);
+        assert_eq!(replicas.state.apply(head, &SharedBody::new(body)).changes, [FoldChange::Malformed]);
         assert_eq!(replicas.state.root(), root);
     }
 }
 
-/// FOLD-C1.
+/// Checks rule FOLD-C1.
 #[test]
 fn a_non_canonical_body_is_malformed() {
-    let mut replicas = FoldHarness::started(1);
+    let mut replicas = FoldHarness::with_agreed_time(1);
     let seen = summary(&[("heartbeat", 1), ("queue", 1)]);
     let reversed: Vec<_> = seen.series.iter().rev().collect();
     let body = borsh::to_vec(&reversed).expect("writing to memory does not fail");
     let header = ReportHeader { body: Digest::of(&body), ..header(0, 100, 1012, &seen) };
     let encoded = replicas.signed_report(header, &seen).encode();
     assert_eq!(encoded.body.len(), body.len());
-    assert_eq!(replicas.state.apply(&encoded.head, &SharedBody::of(&body)).changes, [FoldChange::Malformed]);
-    assert_eq!(replicas.report(0, 100, 1012, &seen).closed().count(), 1);
+    assert_eq!(replicas.state.apply(&encoded.head, &SharedBody::new(&body)).changes, [FoldChange::Malformed]);
+    assert_eq!(replicas.report(0, 100, 1012, &seen).closed_windows().count(), 1);
 }
 
-/// FOLD-C2.
+/// Checks rule FOLD-C2.
 #[test]
 fn a_wrong_signature_changes_nothing_not_even_time() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let root = replicas.state.root();
     let seen = summary(&[]);
     let other_protocol = replicas.state.committee().domain(1);
@@ -411,38 +414,38 @@ fn a_wrong_signature_changes_nothing_not_even_time() {
         },
     ];
     for command in commands {
-        assert_eq!(refusal(&replicas.apply(command)), Some(ReportRefusal::BadSignature));
+        assert_eq!(first_report_refusal(&replicas.apply(command)), Some(ReportRefusal::BadSignature));
         assert_eq!(replicas.state.root(), root);
     }
 }
 
-/// FOLD-C3.
+/// Checks rule FOLD-C3.
 #[test]
 fn a_body_that_does_not_match_its_header_is_refused_but_advances_time() {
-    let mut replicas = FoldHarness::started(1);
+    let mut replicas = FoldHarness::with_agreed_time(1);
     let header = header(0, 100, 1012, &summary(&[("queue", 1)]));
     let forged = replicas.signed_report(header.clone(), &summary(&[("queue", 2)]));
-    assert_eq!(refusal(&replicas.apply(forged)), Some(ReportRefusal::BadBody));
+    assert_eq!(first_report_refusal(&replicas.apply(forged)), Some(ReportRefusal::BadBody));
     assert_eq!(replicas.state.now(), Some(at(1012)));
     let true_body = replicas.signed_report(header, &summary(&[("queue", 1)]));
-    assert_eq!(refusal(&replicas.apply(true_body)), None, "the slot is still free");
+    assert_eq!(first_report_refusal(&replicas.apply(true_body)), None, "the slot is still free");
 }
 
-/// FOLD-C3.
+/// Checks rule FOLD-C3.
 #[test]
 fn a_report_with_too_many_series_is_refused() {
     let mut genesis = genesis();
     genesis.parameters.series_limit = 1;
-    let mut replicas = FoldHarness::with(1, genesis);
-    replicas.all_tick(START_SECS);
+    let mut replicas = FoldHarness::with_genesis(1, genesis);
+    replicas.tick_all_replicas(START_SECS);
     let two = summary(&[("queue", 1), ("heartbeat", 1)]);
-    assert_eq!(refusal(&replicas.report(0, 100, 1012, &two)), Some(ReportRefusal::BadBody));
-    assert_eq!(refusal(&replicas.report(0, 100, 1012, &summary(&[("queue", 1)]))), None);
+    assert_eq!(first_report_refusal(&replicas.report(0, 100, 1012, &two)), Some(ReportRefusal::BadBody));
+    assert_eq!(first_report_refusal(&replicas.report(0, 100, 1012, &summary(&[("queue", 1)]))), None);
 }
 
 // T: agreed time
 
-/// FOLD-T2.
+/// Checks rule FOLD-T2.
 #[test]
 fn agreed_time_is_bounded_by_an_honest_clock_and_by_the_quorum() {
     /// Rows of (replica, the time it submits, the resulting agreed time or 0 for none), in seconds.
@@ -481,10 +484,10 @@ fn agreed_time_is_bounded_by_an_honest_clock_and_by_the_quorum() {
     }
 }
 
-/// FOLD-T3.
+/// Checks rule FOLD-T3.
 #[test]
 fn an_advance_of_agreed_time_is_reported_once() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     assert_eq!(replicas.tick(0, 1001).changes, []);
     assert_eq!(replicas.tick(1, 1001).changes, [FoldChange::TimeMoved(at(1001))]);
     assert_eq!(replicas.tick(2, 1001).changes, []);

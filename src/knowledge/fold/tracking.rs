@@ -49,7 +49,7 @@ pub(super) struct Withdrawal {
 
 /// The cluster's current view of a target, used to decide whether an observation adds new information.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Belief {
+pub struct TargetView {
     /// The target's state, or `None` if it has only been declared and never reported.
     pub state: Option<DesiredState>,
     /// The agreed time since which the agent has been unable to read the target.
@@ -63,20 +63,20 @@ pub struct Belief {
     pub(super) reported: CycleNumber,
 }
 
-impl Belief {
+impl TargetView {
     /// Returns whether an observation would change the stored state (FOLD-S2).
     #[must_use]
-    pub fn is_news(&self, kind: &TargetKind, observation: &TargetObservation) -> bool {
+    pub fn would_change_state(&self, kind: &TargetKind, observation: &TargetObservation) -> bool {
         let is_unreadable = self.unreadable_since.is_some();
         let follows_withdrawal = self.withdrawn == Some(observation.seq);
         let differs = match observation.found {
             TargetReadResult::Unreadable => !is_unreadable,
             TargetReadResult::Served => {
-                is_unreadable || follows_withdrawal && !kind.first_state().is_lasting()
+                is_unreadable || follows_withdrawal && !kind.initial_state().is_lasting()
             }
             TargetReadResult::State(state) => {
                 let differs = is_unreadable || follows_withdrawal || self.state != Some(state);
-                differs && state.is_lasting() && kind.can_be(state)
+                differs && state.is_lasting() && kind.accepts_state_kind(state)
             }
         };
         differs && observation.seq >= self.reported && observation.at > self.as_of

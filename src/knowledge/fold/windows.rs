@@ -7,7 +7,7 @@ use std::{cell::LazyCell, collections::BTreeMap, io, sync::Arc};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::{agreed_time::AgreedTime, selections::Selections};
+use super::{agreed_time::AgreedTime, selections::SeriesSelectionHistory};
 use crate::{
     log::refusal::ReportRefusal,
     windows::{
@@ -159,7 +159,7 @@ impl OpenWindows {
     /// Returns whether `replica` should submit a tick (its signed clock reading), because a window with a
     /// quorum of reports is only waiting for agreed time to advance (FOLD-W10). `reported` is the newest time
     /// that the replica has already submitted.
-    pub(super) fn wants_tick(
+    pub(super) fn should_submit_tick(
         &self,
         replica: ReplicaIndex,
         reported: UnixMillis,
@@ -246,7 +246,7 @@ fn window_deadline(window: WindowIndex, parameters: &Parameters) -> UnixMillis {
 pub(super) fn weighted_summaries<'a>(
     reports: &'a Reports,
     genesis: &Genesis,
-    selections: &'a Selections,
+    selections: &'a SeriesSelectionHistory,
 ) -> Vec<ReportGroup<'a>> {
     let known = LazyCell::new(|| Digest::of_value(&genesis.named_sources()));
     let counts = |held: &&HeldReport| match &held.header.missed {
@@ -270,7 +270,7 @@ pub(super) fn weighted_summaries<'a>(
 pub(super) fn is_too_new(
     selector: &Selector,
     reports: &Reports,
-    selections: &Selections,
+    selections: &SeriesSelectionHistory,
     size: CommitteeSize,
 ) -> bool {
     let has_it = |held: &&HeldReport| {
@@ -303,7 +303,7 @@ pub(super) fn is_incomplete(
             // Resolving is slow, and rarely needed.
             !unheard.includes(source)
                 || matches!(unheard, UnconfirmedSources::Marked { .. })
-                    && !unheard.resolved(&genesis.named_sources()).includes(source)
+                    && !unheard.resolve_bitmap(&genesis.named_sources()).includes(source)
         }
     };
     let whole = reports

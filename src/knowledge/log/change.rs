@@ -160,7 +160,7 @@ impl From<PlanEffect> for AdviceOutcome {
     }
 }
 
-/// An update about a target that does not come from a plan or its receipt (rules 3).
+/// An update about a target that does not come from a plan or its receipt (since rules version 3).
 #[derive(Clone, Debug, PartialEq, Eq, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum TargetFact {

@@ -38,11 +38,12 @@ pub enum ControlCommand {
     /// Evidence that a replica broke a protocol rule.
     Evidence(Evidence),
     /// Evidence of a proposal with an invalid certificate, together with the index of the invalid signature
-    /// (rules 2).
+    /// (since rules version 2).
     EvidenceAt {
         /// The proposal and its certificates.
         evidence: Evidence,
-        /// The index of the invalid signature. See [`false_signature`](crate::evidence::false_signature).
+        /// The index of the invalid signature. See
+        /// [`first_invalid_signature`](crate::evidence::first_invalid_signature).
         place: u16,
     },
     /// The root that starts the next epoch. Programs that predate this command skip it (rule FOLD-N6).
@@ -50,9 +51,9 @@ pub enum ControlCommand {
         /// The signed envelope as JSON.
         envelope: Vec<u8>,
     },
-    /// One replica's counters about its peers (rules 2).
+    /// One replica's counters about its peers (since rules version 2).
     Conduct(ConductStatement),
-    /// An agent's report of its targets' observed states (rules 3).
+    /// An agent's report of its targets' observed states (since rules version 3).
     StateReport {
         /// The signed envelope as JSON.
         envelope: Vec<u8>,
@@ -81,7 +82,7 @@ pub struct SharedBody<'a> {
 impl<'a> SharedBody<'a> {
     /// Wraps the bytes and computes their digest.
     #[must_use]
-    pub fn of(bytes: &'a [u8]) -> Self {
+    pub fn new(bytes: &'a [u8]) -> Self {
         Self::with_digest(bytes, Digest::of(bytes))
     }
 
@@ -105,7 +106,7 @@ impl<'a> SharedBody<'a> {
 
     /// Caches an already decoded summary, so that the body is not decoded again. The caller must ensure that
     /// the summary matches the bytes.
-    pub fn share(&self, summary: &Arc<WindowSummary>) {
+    pub fn cache_summary(&self, summary: &Arc<WindowSummary>) {
         self.summary.get_or_init(|| Some(Arc::clone(summary)));
     }
 
@@ -165,7 +166,7 @@ impl ControlCommand {
     /// Returns the signed report in a command's head, or `None` if the command is not a report. It does not
     /// need the body.
     #[must_use]
-    pub fn report_in(head: &[u8]) -> Option<SignedReport> {
+    pub fn decode_report_header(head: &[u8]) -> Option<SignedReport> {
         match borsh::from_slice(head) {
             Ok(CommandHead::Report(report)) => Some(report),
             Ok(
@@ -213,8 +214,26 @@ impl ControlCommand {
 #[doc(hidden)]
 impl<'a> SharedBody<'a> {
     #[must_use]
+    pub fn of(bytes: &'a [u8]) -> Self {
+        Self::new(bytes)
+    }
+
+    pub fn share(&self, summary: &Arc<WindowSummary>) {
+        self.cache_summary(summary);
+    }
+
+    #[must_use]
     pub const fn known(bytes: &'a [u8], digest: Digest) -> Self {
         Self::with_digest(bytes, digest)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ControlCommand {
+    #[must_use]
+    pub fn report_in(head: &[u8]) -> Option<SignedReport> {
+        Self::decode_report_header(head)
     }
 }
 
@@ -247,7 +266,7 @@ mod tests {
     fn a_body_that_many_commands_share_is_decoded_once() {
         let (one, other) = (report(0), report(1));
         assert_eq!(one.body, other.body);
-        let body = SharedBody::of(&one.body);
+        let body = SharedBody::new(&one.body);
         let summary = |head: &[u8]| match ControlCommand::decode(head, &body) {
             Ok(ControlCommand::Report { summary, .. }) => summary,
             other => panic!("{other:?}"),

@@ -298,8 +298,10 @@ pub enum ApprovalRefusal {
     #[error("an operator has rejected the plan")]
     Refused,
     /// The target was stopped after the plan was logged.
-    #[error("the target was stopped after the plan was made, so the plan can no longer be approved; only a \
-         later plan may be applied")]
+    #[error(
+        "the target was stopped after the plan was made, so the plan can no longer be approved; only a \
+         later plan may be applied"
+    )]
     Stopped,
     /// The policies or the target's limits changed after the plan was logged.
     #[error("the plan's policy or its target's limits have changed since the plan was made")]

@@ -32,15 +32,15 @@ pub struct PolicyListError(String);
 
 impl PolicyList {
     /// Returns an error message if a new or changed policy has a setting that needs newer rules than `rules`.
-    pub(crate) fn newer_setting(&self, rules: Rules) -> Option<&'static str> {
+    pub(crate) fn unsupported_setting(&self, rules: Rules) -> Option<&'static str> {
         self.0.iter().find_map(|item| {
-            if let PolicyListEntry::New(policy) = item { policy.newer_setting(rules) } else { None }
+            if let PolicyListEntry::New(policy) = item { policy.unsupported_setting(rules) } else { None }
         })
     }
 
     /// Encodes the `wanted` policies relative to the current ones.
     #[must_use]
-    pub fn between(in_force: &[Policy], wanted: &[Policy]) -> Self {
+    pub fn from_difference(in_force: &[Policy], wanted: &[Policy]) -> Self {
         let item = |policy: &Policy| {
             let index = in_force.iter().position(|known| known == policy);
             let index = index.and_then(|index| u16::try_from(index).ok());
@@ -52,7 +52,7 @@ impl PolicyList {
     /// Resolves the list against the current policies. Returns `None` if it references an index that does not
     /// exist.
     #[must_use]
-    pub fn policies(&self, in_force: &[Policy]) -> Option<Vec<Policy>> {
+    pub fn resolve(&self, in_force: &[Policy]) -> Option<Vec<Policy>> {
         let policy = |item: &PolicyListEntry| match item {
             PolicyListEntry::Kept(index) => in_force.get(usize::from(*index)).cloned(),
             PolicyListEntry::New(policy) => Some(Policy::clone(policy)),
@@ -91,6 +91,20 @@ impl TryFrom<String> for PolicyList {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl PolicyList {
+    #[must_use]
+    pub fn between(in_force: &[Policy], wanted: &[Policy]) -> Self {
+        Self::from_difference(in_force, wanted)
+    }
+
+    #[must_use]
+    pub fn policies(&self, in_force: &[Policy]) -> Option<Vec<Policy>> {
+        self.resolve(in_force)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -106,19 +120,19 @@ mod tests {
         let [one, two, three] = ["one", "two", "three"].map(finding_policy);
         let in_force = [one.clone(), two.clone()];
         for wanted in [vec![], vec![two.clone(), one.clone()], vec![three, one, two]] {
-            let list = PolicyList::between(&in_force, &wanted);
+            let list = PolicyList::from_difference(&in_force, &wanted);
             let text = String::from(list.clone());
             assert_eq!(PolicyList::try_from(text), Ok(list.clone()));
-            assert_eq!(list.policies(&in_force), Some(wanted));
+            assert_eq!(list.resolve(&in_force), Some(wanted));
         }
-        assert_eq!(PolicyList::between(&in_force, &in_force).counts(), (2, 0));
+        assert_eq!(PolicyList::from_difference(&in_force, &in_force).counts(), (2, 0));
         assert_ne!(policies_digest(&in_force), policies_digest(&in_force[..1]));
     }
 
     #[test]
     fn a_reference_to_a_missing_policy_returns_none() {
         let in_force = [finding_policy("one")];
-        assert_eq!(PolicyList(vec![PolicyListEntry::Kept(1)]).policies(&in_force), None);
+        assert_eq!(PolicyList(vec![PolicyListEntry::Kept(1)]).resolve(&in_force), None);
     }
 
     #[test]

@@ -22,7 +22,7 @@ pub struct SourceChange {
 impl SourceChange {
     /// Returns the change from the current sources to the `wanted` ones, or `None` if they are equal.
     #[must_use]
-    pub fn between(in_force: &[BoundSource], wanted: &[BoundSource]) -> Option<Self> {
+    pub fn from_difference(in_force: &[BoundSource], wanted: &[BoundSource]) -> Option<Self> {
         let owners = || wanted.iter().map(|source| (source.id.clone(), source.owner.clone())).collect();
         (in_force != wanted).then(|| Self { before: Digest::of_value(in_force), owners: owners() })
     }
@@ -47,6 +47,11 @@ impl SourceChange {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl SourceChange {
+    #[must_use]
+    pub fn between(in_force: &[BoundSource], wanted: &[BoundSource]) -> Option<Self> {
+        Self::from_difference(in_force, wanted)
+    }
+
     #[must_use]
     pub fn owners_asked(&self, in_force: &[BoundSource]) -> BTreeSet<String> {
         self.required_owners(in_force)

@@ -49,9 +49,9 @@ pub struct RequiredOwners {
 impl TargetChange {
     /// Returns the change from the current targets to the `wanted` ones, or `None` if they are equal.
     #[must_use]
-    pub fn between(in_force: &[Target], wanted: &[Target]) -> Option<Self> {
-        let targets = TargetList::between(in_force, wanted)?;
-        Some(Self { before: targets.before(in_force), targets })
+    pub fn from_difference(in_force: &[Target], wanted: &[Target]) -> Option<Self> {
+        let targets = TargetList::from_difference(in_force, wanted)?;
+        Some(Self { before: targets.current_definitions_digest(in_force), targets })
     }
 }
 
@@ -59,7 +59,7 @@ impl TargetList {
     /// Returns the targets that differ between the current list and the `wanted` one, or `None` if there are
     /// none.
     #[must_use]
-    pub fn between(in_force: &[Target], wanted: &[Target]) -> Option<Self> {
+    pub fn from_difference(in_force: &[Target], wanted: &[Target]) -> Option<Self> {
         let (known, stay) = (indexes_by_id(in_force), indexes_by_id(wanted));
         let is_gone = |known: &&Target| known.kind != TargetKind::Removed && !stay.contains_key(&known.id);
         let differs =
@@ -75,7 +75,7 @@ impl TargetList {
     ///
     /// # Errors
     /// Returns a message if the change removes an unknown target or alters a field that cannot change.
-    pub fn targets(&self, in_force: &[Target]) -> Result<Vec<Target>, String> {
+    pub fn apply_to(&self, in_force: &[Target]) -> Result<Vec<Target>, String> {
         let (mut wanted, mut new) = (in_force.to_vec(), Vec::new());
         let indices = indexes_by_id(in_force);
         for target in &self.0 {
@@ -107,8 +107,8 @@ impl TargetList {
     ///
     /// # Errors
     /// Those of [`Self::targets`].
-    pub fn targets_under(&self, rules: Rules, in_force: &[Target]) -> Result<Vec<Target>, String> {
-        let mut wanted = self.targets(in_force)?;
+    pub fn apply_with_rules(&self, rules: Rules, in_force: &[Target]) -> Result<Vec<Target>, String> {
+        let mut wanted = self.apply_to(in_force)?;
         if rules.reuses_target_slots() {
             let mut new = wanted.split_off(in_force.len()).into_iter();
             // A slot that this change vacates is not reused yet: the fold still has to settle its target's
@@ -125,15 +125,15 @@ impl TargetList {
     /// Returns the digest of the current definitions of the listed targets. It excludes other targets, so
     /// those may change concurrently.
     #[must_use]
-    pub fn before(&self, in_force: &[Target]) -> Digest {
+    pub fn current_definitions_digest(&self, in_force: &[Target]) -> Digest {
         let before: Vec<Option<&Target>> =
-            self.replaced(in_force).into_iter().map(|(before, _)| before).collect();
+            self.pair_with_current(in_force).into_iter().map(|(before, _)| before).collect();
         Digest::of_value(&before)
     }
 
     /// Returns each listed target, sorted by name, paired with the current definition that it replaces.
     #[must_use]
-    pub fn replaced<'a>(&'a self, in_force: &'a [Target]) -> Vec<(Option<&'a Target>, &'a Target)> {
+    pub fn pair_with_current<'a>(&'a self, in_force: &'a [Target]) -> Vec<(Option<&'a Target>, &'a Target)> {
         let indices = indexes_by_id(in_force);
         let before = |target: &Target| indices.get(&target.id).map(|index| &in_force[*index]);
         let mut replaced: Vec<_> = self.0.iter().map(|target| (before(target), target)).collect();
@@ -143,9 +143,9 @@ impl TargetList {
 
     /// Returns the owners whose operators must sign the change.
     #[must_use]
-    pub fn owners(&self, in_force: &[Target]) -> RequiredOwners {
+    pub fn required_owners(&self, in_force: &[Target]) -> RequiredOwners {
         let mut asked = RequiredOwners::default();
-        for (before, target) in self.replaced(in_force) {
+        for (before, target) in self.pair_with_current(in_force) {
             let is_there = |target: &Target| target.kind != TargetKind::Removed;
             // A removal needs the target's current owner, regardless of the owner named in the request.
             let owner = &before.filter(|before| is_there(before)).unwrap_or(target).owner;
@@ -249,6 +249,43 @@ impl TryFrom<String> for TargetList {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl TargetChange {
+    #[must_use]
+    pub fn between(in_force: &[Target], wanted: &[Target]) -> Option<Self> {
+        Self::from_difference(in_force, wanted)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl TargetList {
+    #[must_use]
+    pub fn between(in_force: &[Target], wanted: &[Target]) -> Option<Self> {
+        Self::from_difference(in_force, wanted)
+    }
+
+    pub fn targets(&self, in_force: &[Target]) -> Result<Vec<Target>, String> {
+        self.apply_to(in_force)
+    }
+
+    #[must_use]
+    pub fn before(&self, in_force: &[Target]) -> Digest {
+        self.current_definitions_digest(in_force)
+    }
+
+    #[must_use]
+    pub fn replaced<'a>(&'a self, in_force: &'a [Target]) -> Vec<(Option<&'a Target>, &'a Target)> {
+        self.pair_with_current(in_force)
+    }
+
+    #[must_use]
+    pub fn owners(&self, in_force: &[Target]) -> RequiredOwners {
+        self.required_owners(in_force)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{RequiredOwners, TargetList};
@@ -277,36 +314,39 @@ mod tests {
         let in_force = [pool("m", "acme", 12), pool("z", "bolt", 12)];
         let wanted =
             [pool("z", "bolt", 20), pool("b", "core", 5), pool("m", "acme", 12), pool("a", "acme", 5)];
-        let list = TargetList::between(&in_force, &wanted).expect("three differ");
+        let list = TargetList::from_difference(&in_force, &wanted).expect("three differ");
         let list = TargetList::try_from(String::from(list)).expect("it was written");
-        let targets = list.targets(&in_force).expect("only limits change");
+        let targets = list.apply_to(&in_force).expect("only limits change");
         let names: Vec<&str> = targets.iter().map(|target| target.id.as_str()).collect();
         assert_eq!(names, ["m", "z", "a", "b"]);
-        assert_ne!(list.before(&in_force), list.before(&targets));
+        assert_ne!(list.current_definitions_digest(&in_force), list.current_definitions_digest(&targets));
         assert_eq!(
-            list.before(&in_force[..1]),
-            list.before(&[pool("m", "acme", 9)]),
+            list.current_definitions_digest(&in_force[..1]),
+            list.current_definitions_digest(&[pool("m", "acme", 9)]),
             "other targets may change concurrently"
         );
-        assert_eq!(TargetList::between(&targets, &wanted), None);
-        assert_eq!(list.owners(&in_force).of_wider, ["acme", "bolt", "core"].map(str::to_owned).into());
+        assert_eq!(TargetList::from_difference(&targets, &wanted), None);
+        assert_eq!(
+            list.required_owners(&in_force).of_wider,
+            ["acme", "bolt", "core"].map(str::to_owned).into()
+        );
     }
 
     #[test]
     fn a_removed_target_leaves_a_tombstone_and_can_be_added_with_another_owner() {
         let in_force = [pool("m", "acme", 12), pool("z", "bolt", 12)];
-        let list = TargetList::between(&in_force, &in_force[1..]).expect("one is gone");
-        assert_eq!(list.owners(&in_force).of_wider, ["acme".to_owned()].into());
+        let list = TargetList::from_difference(&in_force, &in_force[1..]).expect("one is gone");
+        assert_eq!(list.required_owners(&in_force).of_wider, ["acme".to_owned()].into());
         let misnamed = TargetList(vec![super::tombstone(&pool("m", "bolt", 12))]);
-        assert_eq!(misnamed.owners(&in_force), list.owners(&in_force));
-        let without = list.targets(&in_force).expect("it was there");
+        assert_eq!(misnamed.required_owners(&in_force), list.required_owners(&in_force));
+        let without = list.apply_to(&in_force).expect("it was there");
         assert_eq!((&without[0].kind, &without[1]), (&TargetKind::Removed, &in_force[1]));
-        assert_eq!(TargetList::between(&without, &in_force[1..]), None, "it is gone already");
-        assert!(list.targets(&in_force[1..]).is_err_and(|why| why.contains("no target m")));
+        assert_eq!(TargetList::from_difference(&without, &in_force[1..]), None, "it is gone already");
+        assert!(list.apply_to(&in_force[1..]).is_err_and(|why| why.contains("no target m")));
         let back = [pool("m", "core", 3), in_force[1].clone()];
-        let list = TargetList::between(&without, &back).expect("it is back");
-        assert_eq!(list.owners(&without).of_wider, ["core".to_owned()].into());
-        assert_eq!(list.targets(&without).as_deref(), Ok(&back[..]));
+        let list = TargetList::from_difference(&without, &back).expect("it is back");
+        assert_eq!(list.required_owners(&without).of_wider, ["core".to_owned()].into());
+        assert_eq!(list.apply_to(&without).as_deref(), Ok(&back[..]));
     }
 
     #[test]
@@ -328,8 +368,10 @@ mod tests {
         for (change, is_narrower) in rows {
             let mut after = before.clone();
             change(&mut after);
-            let list = TargetList::between(std::slice::from_ref(&before), &[after]).expect("it differs");
-            let RequiredOwners { of_wider, of_narrower } = list.owners(std::slice::from_ref(&before));
+            let list =
+                TargetList::from_difference(std::slice::from_ref(&before), &[after]).expect("it differs");
+            let RequiredOwners { of_wider, of_narrower } =
+                list.required_owners(std::slice::from_ref(&before));
             assert_eq!(
                 (of_wider.is_empty(), of_narrower.len()),
                 (is_narrower, usize::from(is_narrower)),
@@ -343,8 +385,8 @@ mod tests {
         let before = [pool("m", "acme", 12)];
         let other_kind = Target { kind: TargetKind::Notice, ..before[0].clone() };
         for after in [other_kind, pool("m", "bolt", 12)] {
-            let list = TargetList::between(&before, &[after]).expect("it differs");
-            assert!(list.targets(&before).is_err_and(|why| why.contains("not the kind")), "{list:?}");
+            let list = TargetList::from_difference(&before, &[after]).expect("it differs");
+            assert!(list.apply_to(&before).is_err_and(|why| why.contains("not the kind")), "{list:?}");
         }
         assert!(TargetList::try_from("AAAA".to_owned()).is_err());
     }

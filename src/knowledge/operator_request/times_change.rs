@@ -23,14 +23,28 @@ pub struct TimingChange {
 impl TimingChange {
     /// Returns the change from the current parameters to the `wanted` ones, or `None` if they are equal.
     #[must_use]
-    pub fn between(in_force: &Parameters, wanted: &Parameters) -> Option<Self> {
+    pub fn from_difference(in_force: &Parameters, wanted: &Parameters) -> Option<Self> {
         (in_force != wanted).then(|| Self { before: Digest::of_value(in_force), after: *wanted })
     }
 
     /// Returns whether the change keeps the window length, the series limit and the checkpoint interval.
     #[must_use]
-    pub fn is_possible(&self, in_force: &Parameters) -> bool {
+    pub fn keeps_fixed_parameters(&self, in_force: &Parameters) -> bool {
         let Parameters { window, series_limit, checkpoint_interval, .. } = *in_force;
         Parameters { window, series_limit, checkpoint_interval, ..self.after } == self.after
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl TimingChange {
+    #[must_use]
+    pub fn between(in_force: &Parameters, wanted: &Parameters) -> Option<Self> {
+        Self::from_difference(in_force, wanted)
+    }
+
+    #[must_use]
+    pub fn is_possible(&self, in_force: &Parameters) -> bool {
+        self.keeps_fixed_parameters(in_force)
     }
 }

@@ -56,7 +56,9 @@ impl AppliedHeight {
     }
 }
 
-pub(crate) async fn read_applied(connection: &mut PgConnection) -> Result<AppliedHeight, StoreReadError> {
+pub(crate) async fn read_applied_height(
+    connection: &mut PgConnection,
+) -> Result<AppliedHeight, StoreReadError> {
     let applied = sqlx::query!(
         r#"SELECT height, digest, to_unix_ms(agreed_time) AS "agreed_time_ms!", signed_epoch, signed_view,
                   CASE signed_height_at WHEN height THEN signed_height END AS signed_height

@@ -99,7 +99,7 @@ impl StoreWriter {
         let mut newest = lock_applied_height(&mut transaction, self.generation).await?;
         let mut next = Vec::with_capacity(blocks.len());
         for block in blocks {
-            if is_next(&mut transaction, &newest, &block.header).await? {
+            if is_next_block(&mut transaction, &newest, &block.header).await? {
                 let BlockHeader { height, digest, .. } = block.header;
                 // The next epoch's first block has that epoch's genesis block as its parent, not this block.
                 let begins = self.begins.filter(|(last, _)| *last == height);
@@ -134,7 +134,7 @@ impl StoreWriter {
 
 /// Returns `true` if the block directly follows the newest stored block, and `false` if it is already stored.
 /// Any other block is an error.
-async fn is_next(
+async fn is_next_block(
     connection: &mut PgConnection,
     newest: &NewestStoredBlock,
     header: &BlockHeader,
@@ -225,7 +225,7 @@ async fn insert_changes(
             }
             FoldChange::Found { cycle, finding } => findings.push(position, *cycle, finding)?,
             FoldChange::PlanLogged(certified) => {
-                decisions::insert_plan(connection, position, certified).await?
+                decisions::insert_plan(connection, position, certified).await?;
             }
             FoldChange::HeadDerived(head) => decisions::insert_head(connection, position, head).await?,
             FoldChange::ReceiptLogged { receipt, envelope, turn } => {
@@ -239,7 +239,7 @@ async fn insert_changes(
             }
             FoldChange::PlanRefused { plan, why } => refusals.push_plan(position, *plan, why),
             FoldChange::ReceiptRefused { target, why } => {
-                refusals.push_receipt(position, target.as_ref(), why)
+                refusals.push_receipt(position, target.as_ref(), why);
             }
             FoldChange::ReportRefused { replica, why } => refusals.push_report(position, *replica, *why),
             FoldChange::OperatorRequestLogged { request, heads: _ } => {

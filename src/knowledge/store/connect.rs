@@ -12,7 +12,7 @@ use sqlx::{
 use std::{env, sync::LazyLock, time::Duration};
 
 use crate::{
-    applied_height::{AppliedHeight, LogGap, read_applied, read_newest_gap},
+    applied_height::{AppliedHeight, LogGap, read_applied_height, read_newest_gap},
     budget::StorageBudget,
     error::{ConnectError, StatementError, StoreReadError},
     values::{RowDecoder, column_i64},
@@ -196,13 +196,13 @@ impl StoreWriter {
             with_timeout(MIGRATE_TIMEOUT, migrate(&mut connection)).await?;
         }
         with_timeout(CHECK_TIMEOUT, async {
-            let generation = claim(&mut connection, identity).await?;
+            let generation = claim_database(&mut connection, identity).await?;
             link_epoch_genesis(&mut connection, identity).await?;
             let refused = |error| match error {
                 StoreReadError::Statement(error) => ConnectError::Statement(error),
                 StoreReadError::Corrupt(row) => ConnectError::Corrupt(row),
             };
-            let applied = read_applied(&mut connection).await.map_err(refused)?;
+            let applied = read_applied_height(&mut connection).await.map_err(refused)?;
             let gap = read_newest_gap(&mut connection).await.map_err(refused)?;
             Ok((generation, applied, gap))
         })
@@ -528,7 +528,7 @@ async fn link_epoch_genesis(
 }
 
 /// Records or verifies the database's owner, and returns this process's generation number.
-async fn claim(connection: &mut PgConnection, identity: StoreIdentity) -> Result<i64, ConnectError> {
+async fn claim_database(connection: &mut PgConnection, identity: StoreIdentity) -> Result<i64, ConnectError> {
     let cluster = identity.cluster.as_bytes().as_slice();
     let replica = i32::from(identity.replica.as_u16());
     // An epoch above 2^63 is rejected by the comparison below, like any other mismatched epoch.

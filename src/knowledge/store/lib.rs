@@ -36,4 +36,4 @@ pub use error::{ApplyError, ConnectError, CorruptRow, RecordHeadError, Statement
 pub use gaps::StoreCheckpoint;
 pub use reader::ArchiveReader;
 pub use recent_documents::NewestDocuments;
-pub use retention::{AHEAD_DAYS, SweepOutcome};
+pub use retention::{PRECREATED_DAYS, SweepOutcome};

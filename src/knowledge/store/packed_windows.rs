@@ -60,7 +60,7 @@ impl PackedRow {
     }
 }
 
-fn column<K>(rows: &BTreeMap<K, PackedRow>, of: fn(&PackedRow) -> &SparseArray) -> Vec<String> {
+fn column_literals<K>(rows: &BTreeMap<K, PackedRow>, of: fn(&PackedRow) -> &SparseArray) -> Vec<String> {
     rows.values().map(|row| of(row).literal()).collect()
 }
 
@@ -88,10 +88,10 @@ pub(crate) async fn insert_values(
         start_ms,
         &firsts,
         &statistics,
-        &column(&rows, |row| &row.billionths),
-        &column(&rows, |row| &row.median),
-        &column(&rows, |row| &row.low),
-        &column(&rows, |row| &row.high),
+        &column_literals(&rows, |row| &row.billionths),
+        &column_literals(&rows, |row| &row.median),
+        &column_literals(&rows, |row| &row.low),
+        &column_literals(&rows, |row| &row.high),
     )
     .execute(connection)
     .await
@@ -106,7 +106,7 @@ pub(crate) async fn insert_readings(
 ) -> Result<(), StatementError> {
     let mut rows: BTreeMap<i64, PackedRow> = BTreeMap::new();
     for (reading, indicator) in readings.iter().zip(0_i64..) {
-        let ReadingRow { kind, value, since_ms, learned_interval_ms } = ReadingRow::of(reading);
+        let ReadingRow { kind, value, since_ms, learned_interval_ms } = ReadingRow::from_reading(reading);
         let position = indicator % i64::from(ENTRIES_PER_ROW);
         let row = rows.entry(indicator - position).or_default();
         row.kind.set(position, Some(kind));
@@ -127,13 +127,13 @@ pub(crate) async fn insert_readings(
              AS r (first, kind, billionths, median, low, high, since_ms, learned_interval_ms)",
         start_ms,
         &firsts,
-        &column(&rows, |row| &row.kind),
-        &column(&rows, |row| &row.billionths),
-        &column(&rows, |row| &row.median),
-        &column(&rows, |row| &row.low),
-        &column(&rows, |row| &row.high),
-        &column(&rows, |row| &row.since_ms),
-        &column(&rows, |row| &row.learned_interval_ms),
+        &column_literals(&rows, |row| &row.kind),
+        &column_literals(&rows, |row| &row.billionths),
+        &column_literals(&rows, |row| &row.median),
+        &column_literals(&rows, |row| &row.low),
+        &column_literals(&rows, |row| &row.high),
+        &column_literals(&rows, |row| &row.since_ms),
+        &column_literals(&rows, |row| &row.learned_interval_ms),
     )
     .execute(connection)
     .await

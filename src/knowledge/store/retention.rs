@@ -25,7 +25,7 @@ const LOG_TARGET: &str = "quorate::knowledge::store::retention";
 
 /// The number of future days whose partitions are created in advance. One day ensures that they exist at
 /// midnight.
-pub const AHEAD_DAYS: u32 = 1;
+pub const PRECREATED_DAYS: u32 = 1;
 
 /// The maximum number of tables that one sweep drops. A sweep then delays the storing of new blocks by only
 /// milliseconds, even after long downtime.
@@ -84,13 +84,13 @@ impl StoreWriter {
     ) -> Result<SweepOutcome, ApplyError> {
         with_apply_timeout(self.create_day_partitions(now)).await?;
         let mut oldest = now.minus(DAY.times(u64::from(keep_days.get())));
-        let mut swept = self.drop_before(oldest).await?;
+        let mut swept = self.drop_partitions_before(oldest).await?;
         let heads = with_apply_timeout(self.remove_heads(oldest)).await?;
         if !swept.has_more
             && let Some(day) = with_apply_timeout(self.day_over_budget(now)).await?
         {
             oldest = oldest.max(day.plus(DAY));
-            let dropped = self.drop_before(oldest).await?.dropped;
+            let dropped = self.drop_partitions_before(oldest).await?.dropped;
             swept = SweepOutcome { dropped: swept.dropped + dropped, has_more: dropped > 0 };
         }
         let rows = with_apply_timeout(self.remove_old_rows(oldest.plus(DAY))).await?;
@@ -219,11 +219,11 @@ impl StoreWriter {
     ///
     /// # Errors
     /// The same as [`Self::sweep`].
-    pub async fn drop_leftovers(&mut self) -> Result<SweepOutcome, ApplyError> {
-        self.drop_before(UnixMillis::ZERO).await
+    pub async fn drop_detached_partitions(&mut self) -> Result<SweepOutcome, ApplyError> {
+        self.drop_partitions_before(UnixMillis::ZERO).await
     }
 
-    async fn drop_before(&mut self, day: UnixMillis) -> Result<SweepOutcome, ApplyError> {
+    async fn drop_partitions_before(&mut self, day: UnixMillis) -> Result<SweepOutcome, ApplyError> {
         let old = with_apply_timeout(self.tables_to_drop(day)).await?;
         let has_more = i64::try_from(old.len()).is_ok_and(|count| count == TABLES_PER_SWEEP);
         let mut dropped = 0;
@@ -239,7 +239,7 @@ impl StoreWriter {
             "SELECT ensure_day_partitions(from_unix_ms($1) + day * interval '24 hours')
              FROM generate_series(0, $2::integer) AS day",
             time_ms(now),
-            i32::try_from(AHEAD_DAYS).unwrap_or_default(),
+            i32::try_from(PRECREATED_DAYS).unwrap_or_default(),
         )
         .execute(&mut self.connection)
         .await
@@ -301,5 +301,13 @@ pub(crate) async fn with_apply_timeout<T>(
     match tokio::time::timeout(APPLY_TIMEOUT, work).await {
         Ok(result) => Ok(result?),
         Err(_) => Err(ApplyError::TimedOut(APPLY_TIMEOUT)),
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl StoreWriter {
+    pub async fn drop_leftovers(&mut self) -> Result<SweepOutcome, ApplyError> {
+        self.drop_detached_partitions().await
     }
 }

@@ -96,7 +96,7 @@ pub(crate) struct ReadingRow<'a> {
 }
 
 impl<'a> ReadingRow<'a> {
-    pub(crate) fn of(reading: &'a IndicatorReading) -> Self {
+    pub(crate) fn from_reading(reading: &'a IndicatorReading) -> Self {
         let (kind, value, since, learned) = match reading {
             IndicatorReading::Fresh(value) => ("fresh", Some(value), None, None),
             IndicatorReading::Held { value, since } => ("held", Some(value), Some(*since), None),
@@ -120,18 +120,19 @@ impl RowDecoder {
         Self { table, key: key.to_string() }
     }
 
-    pub(crate) fn corrupt(&self, column: &'static str, problem: impl Display) -> CorruptRow {
+    pub(crate) fn corrupt_column_error(&self, column: &'static str, problem: impl Display) -> CorruptRow {
         CorruptRow { table: self.table, row: self.key.clone(), column, problem: problem.to_string() }
     }
 
     pub(crate) fn digest(&self, column: &'static str, bytes: &[u8]) -> Result<Digest, CorruptRow> {
-        let bytes: [u8; 32] =
-            bytes.try_into().map_err(|_| self.corrupt(column, "the value is not 32 bytes long"))?;
+        let bytes: [u8; 32] = bytes
+            .try_into()
+            .map_err(|_| self.corrupt_column_error(column, "the value is not 32 bytes long"))?;
         Ok(Digest::from_bytes(bytes))
     }
 
     pub(crate) fn counter(&self, column: &'static str, number: i64) -> Result<u64, CorruptRow> {
-        u64::try_from(number).map_err(|_| self.corrupt(column, "the value is negative"))
+        u64::try_from(number).map_err(|_| self.corrupt_column_error(column, "the value is negative"))
     }
 
     pub(crate) fn time(&self, column: &'static str, ms: i64) -> Result<UnixMillis, CorruptRow> {
@@ -141,6 +142,6 @@ impl RowDecoder {
     pub(crate) fn replica(&self, column: &'static str, position: i32) -> Result<ReplicaIndex, CorruptRow> {
         u16::try_from(position)
             .map(ReplicaIndex::new)
-            .map_err(|_| self.corrupt(column, "the value is not a valid replica index"))
+            .map_err(|_| self.corrupt_column_error(column, "the value is not a valid replica index"))
     }
 }

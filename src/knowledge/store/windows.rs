@@ -97,7 +97,7 @@ async fn insert_readings(
 ) -> Result<(), ApplyError> {
     let mut rows = ReadingColumns::default();
     for (reading, policy) in readings.iter().zip(0..) {
-        let ReadingRow { kind, value, since_ms, learned_interval_ms } = ReadingRow::of(reading);
+        let ReadingRow { kind, value, since_ms, learned_interval_ms } = ReadingRow::from_reading(reading);
         rows.policy.push(policy);
         rows.kind.push(kind.to_owned());
         rows.value.push(value);

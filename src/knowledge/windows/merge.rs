@@ -146,7 +146,7 @@ impl<'a> CountedReports<'a> {
         let counted = distinct.iter().map(|weighted| weighted.reports).sum();
         let index = |weighted: &ReportGroup<'a>| {
             let unheard = match weighted.missed {
-                MissedSamples::Of(missed) => missed.unheard.resolved(&named),
+                MissedSamples::Of(missed) => missed.unheard.resolve_bitmap(&named),
                 MissedSamples::Nothing | MissedSamples::Anything => UnconfirmedSources::Nobody,
             };
             IndexedReport::new(rules, weighted.summary, unheard)
@@ -201,9 +201,12 @@ impl<'a> CountedReports<'a> {
 
     /// Returns whether enough reports for a merge list a series that matches the selector and is active but
     /// did not export in this window (MERGE-17).
-    pub(crate) fn awaits(&self, selector: &Selector) -> bool {
-        let awaiting =
-            self.distinct.iter().zip(&self.indexed).filter(|(_, indexed)| indexed.awaits(selector));
+    pub(crate) fn has_awaited_series(&self, selector: &Selector) -> bool {
+        let awaiting = self
+            .distinct
+            .iter()
+            .zip(&self.indexed)
+            .filter(|(_, indexed)| indexed.has_awaited_series(selector));
         has_enough_reports(self.size, awaiting.map(|(weighted, _)| weighted.reports).sum())
     }
 
@@ -236,7 +239,9 @@ impl<'a> CountedReports<'a> {
                     (MergeOutcome::NoSamples, value) => value.is_some(),
                     (MergeOutcome::Unknown, _) => false,
                 };
-                if is_outlying && !outlying.contains(&index) && !self.is_excused(weighted, indexed, selector)
+                if is_outlying
+                    && !outlying.contains(&index)
+                    && !self.is_explained_by_uneven_telemetry(weighted, indexed, selector)
                 {
                     outlying.insert(index);
                 }
@@ -247,7 +252,7 @@ impl<'a> CountedReports<'a> {
 
     /// Returns whether a report may deviate only because its replica receives different telemetry than the
     /// others. Such a report is not an outlier (MERGE-16).
-    fn is_excused(
+    fn is_explained_by_uneven_telemetry(
         &self,
         weighted: &ReportGroup<'_>,
         indexed: &IndexedReport<'_>,
@@ -270,7 +275,7 @@ impl<'a> CountedReports<'a> {
     /// Returns each report's values for these indicators (MERGE-8). Returns `None` if all reports are
     /// identical, as they are when all replicas received the same samples.
     #[must_use]
-    pub fn by_report(&self, indicators: &[&Indicator]) -> Option<PerReportValues> {
+    pub fn values_per_report(&self, indicators: &[&Indicator]) -> Option<PerReportValues> {
         if self.distinct.len() < 2 {
             return None;
         }
@@ -421,6 +426,11 @@ impl<'a> SeriesCursor<'a, '_> {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl<'a> CountedReports<'a> {
+    #[must_use]
+    pub fn by_report(&self, indicators: &[&Indicator]) -> Option<PerReportValues> {
+        self.values_per_report(indicators)
+    }
+
     pub fn says_as_much_as<'i>(&self, all: &Self, indicators: impl Iterator<Item = &'i Indicator>) -> bool {
         self.is_as_conclusive_as(all, indicators)
     }

@@ -46,14 +46,14 @@ impl<'a> AwaitedSeries<'a> {
         sources.is_some_and(|sources| selector.source.as_ref().is_none_or(|source| sources.contains(source)))
             || self
                 .series
-                .selected(selector)
+                .matching_values(selector)
                 .any(|summary| *summary == SeriesSummary::Awaited(PendingSeries::Unseen))
     }
 
     /// Returns whether the window's samples for the selector may be incomplete. That is the case if it
     /// matches a series that did not export in this window, or one that the replica may never have received.
     pub(crate) fn includes(&self, selector: &Selector) -> bool {
-        self.may_have_unseen(selector) || self.series.selected(selector).next().is_some()
+        self.may_have_unseen(selector) || self.series.matching_values(selector).next().is_some()
     }
 }
 
@@ -98,7 +98,7 @@ impl<'a> IndexedReport<'a> {
 
     /// Returns whether the selector matches an awaited series: one that is active but did not export in this
     /// window.
-    pub(super) fn awaits(&self, selector: &Selector) -> bool {
+    pub(super) fn has_awaited_series(&self, selector: &Selector) -> bool {
         self.awaited.includes(selector)
     }
 
@@ -120,14 +120,14 @@ impl<'a> IndexedReport<'a> {
 
     fn has_partial_series(&self, selector: &Selector) -> bool {
         self.rules.partial_values_are_bounds()
-            && self.series.selected(selector).any(SeriesSummary::is_partial)
+            && self.series.matching_values(selector).any(SeriesSummary::is_partial)
     }
 
     /// Returns an indicator's value, or `None` if the report has no samples for it.
     pub(super) fn value(&self, indicator: &Indicator, rises: IncreaseMode) -> Option<Interval> {
         let Indicator { selector, statistic, .. } = indicator;
-        let selected = self.series.selected(selector);
-        let awaited = self.awaited.series.selected(selector);
+        let selected = self.series.matching_values(selector);
+        let awaited = self.awaited.series.matching_values(selector);
         let compute = || {
             let mut value = combine_series(self.rules, indicator, &selected)?;
             let mut is_exact = !self.rules.partial_values_are_bounds() || self.proves_silence(selector);
@@ -137,7 +137,7 @@ impl<'a> IndexedReport<'a> {
                 Statistic::P50 | Statistic::P90 | Statistic::P99 => false,
             };
             if awaits && self.awaited.includes(selector) {
-                value = with_awaited(self.rules, indicator, &selected, &awaited)?;
+                value = combine_with_awaited(self.rules, indicator, &selected, &awaited)?;
             }
             if awaits || rises == IncreaseMode::Rate {
                 is_exact &= !self.awaited.may_have_unseen(selector);
@@ -154,7 +154,7 @@ impl<'a> IndexedReport<'a> {
 
 /// Combines the sampled series with the awaited ones, which did not export in this window (MERGE-17). An
 /// awaited value may be out of date, so the returned range covers the results with and without such values.
-fn with_awaited<'a>(
+fn combine_with_awaited<'a>(
     rules: Rules,
     indicator: &Indicator,
     sampled: &(impl Iterator<Item = &'a SeriesSummary> + Clone),
@@ -172,14 +172,16 @@ fn with_awaited<'a>(
 /// could move the value (MERGE-14).
 fn as_bound(value: Interval, indicator: &Indicator) -> Interval {
     match (indicator.combine, indicator.statistic) {
-        (SeriesAggregation::Sum | SeriesAggregation::Max, _) => value.or_more(),
+        (SeriesAggregation::Sum | SeriesAggregation::Max, _) => value.without_upper_bound(),
         // A missing series may be smaller, and a series that is present may have increased further.
-        (SeriesAggregation::Min, Statistic::Increase) => Interval { low: Quantity::ZERO, ..value.or_more() },
+        (SeriesAggregation::Min, Statistic::Increase) => {
+            Interval { low: Quantity::ZERO, ..value.without_upper_bound() }
+        }
         // A hazard gauge that is present may be too low as well.
         (SeriesAggregation::Min, _) if indicator.selector.name.starts_with("lineage.") => {
-            Interval { low: Quantity::ZERO, ..value.or_more() }
+            Interval { low: Quantity::ZERO, ..value.without_upper_bound() }
         }
-        (SeriesAggregation::Min, _) => value.or_less(),
+        (SeriesAggregation::Min, _) => value.without_lower_bound(),
     }
 }
 

@@ -22,7 +22,7 @@ use quorate_types::{Digest, SourceId};
 #[must_use]
 pub fn selects(rules: Rules, selector: &Selector, key: &SeriesKey) -> bool {
     let is = |found: &AttributeValue, value| {
-        if rules.selectors_compare_as_text() { found.reads_like(value) } else { found == value }
+        if rules.selectors_compare_as_text() { found.has_same_text(value) } else { found == value }
     };
     let has =
         |attributes: &Attributes, name, value| attributes.get(name).is_some_and(|found| is(found, value));
@@ -55,11 +55,11 @@ impl<'a, V> SeriesLookup<'a, V> {
     }
 
     /// Returns the values of the series that match the selector, in insertion order.
-    pub fn selected(&self, selector: &Selector) -> impl Iterator<Item = &'a V> + Clone {
+    pub fn matching_values(&self, selector: &Selector) -> impl Iterator<Item = &'a V> + Clone {
         self.entries(selector).map(|(_, known)| known)
     }
 
-    /// Returns the matching series like [`Self::selected`], together with their keys.
+    /// Returns the matching series like [`Self::matching_values`], together with their keys.
     pub(crate) fn entries(
         &self,
         selector: &Selector,
@@ -85,7 +85,7 @@ pub struct SeriesSelection {
 impl SeriesSelection {
     /// Builds the selection for the current policies and targets.
     #[must_use]
-    pub fn of(genesis: &Genesis) -> Self {
+    pub fn from_genesis(genesis: &Genesis) -> Self {
         let read = genesis.policies.iter().flat_map(Policy::selectors);
         Self::new(read.chain(genesis.targets.iter().flat_map(|target| &target.seen)))
     }
@@ -123,7 +123,7 @@ impl SeriesSelection {
     /// Returns whether a policy or target reads this series. Unlike [`Self::has`], it returns `false` for a
     /// heartbeat that no selector matches.
     #[must_use]
-    pub fn names(&self, key: &SeriesKey) -> bool {
+    pub fn is_read_by_selector(&self, key: &SeriesKey) -> bool {
         self.matches_filtered(key, |_| true)
     }
 
@@ -239,6 +239,28 @@ fn hash(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl<'a, V> SeriesLookup<'a, V> {
+    pub fn selected(&self, selector: &Selector) -> impl Iterator<Item = &'a V> + Clone {
+        self.matching_values(selector)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl SeriesSelection {
+    #[must_use]
+    pub fn of(genesis: &Genesis) -> Self {
+        Self::from_genesis(genesis)
+    }
+
+    #[must_use]
+    pub fn names(&self, key: &SeriesKey) -> bool {
+        self.is_read_by_selector(key)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::{collection::vec, option, prelude::*};
@@ -280,7 +302,7 @@ mod tests {
             for rules in [Rules::One, Rules::Two] {
                 let lookup = SeriesLookup::new(rules, keys.iter().zip(&keys));
                 for selector in &selectors {
-                    prop_assert!(lookup.selected(selector).eq(keys.iter().filter(|key| selects(rules, selector, key))));
+                    prop_assert!(lookup.matching_values(selector).eq(keys.iter().filter(|key| selects(rules, selector, key))));
                 }
             }
             let selection = SeriesSelection::new(&selectors);
@@ -317,7 +339,7 @@ mod tests {
         let (lookup, selection) =
             (SeriesLookup::new(Rules::Two, keys.iter().zip(&keys)), SeriesSelection::new(&selectors));
         for (key, selector) in keys.iter().zip(&selectors) {
-            assert_eq!(lookup.selected(selector).size_hint().1, Some(1));
+            assert_eq!(lookup.matching_values(selector).size_hint().1, Some(1));
             assert_eq!(series_terms(key).flat_map(|term| selection.index.lookup(term)).count(), 1);
         }
     }

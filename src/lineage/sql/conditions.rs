@@ -11,14 +11,14 @@ use sqlparser::ast::{
 };
 use std::ops::Bound::{Excluded, Included};
 
-use super::tokens::parts;
+use super::tokens::hash_name_parts;
 use crate::rows::{NameHash, RowSet};
 
 /// The maximum depth to which a chain of `AND`, `OR` or casts is followed.
 const MAX_DEPTH: usize = 64;
 
-pub(super) fn name_of(name: &ObjectName) -> Vec<NameHash> {
-    name.0.iter().filter_map(|part| part.as_ident()).flat_map(|part| parts(&part.value)).collect()
+pub(super) fn hash_table_name(name: &ObjectName) -> Vec<NameHash> {
+    name.0.iter().filter_map(|part| part.as_ident()).flat_map(|part| hash_name_parts(&part.value)).collect()
 }
 
 /// Returns a table's name and the rows that match a condition. `has_others` is true if the statement also
@@ -37,11 +37,11 @@ pub(super) fn matching_rows(
     condition: Option<&Expr>,
 ) -> Option<(Vec<NameHash>, RowSet)> {
     let TableFactor::Table { name, alias, .. } = table else { return None };
-    let name = name_of(name);
+    let name = hash_table_name(name);
     let qualifier =
         alias.as_ref().map(|alias| NameHash::caseless(&alias.name.value)).or(name.last().copied());
     let columns = ColumnResolver { qualifier, has_others };
-    Some((name, condition.map(|condition| columns.rows(condition, MAX_DEPTH)).unwrap_or_default()))
+    Some((name, condition.map(|condition| columns.rows_matching(condition, MAX_DEPTH)).unwrap_or_default()))
 }
 
 /// Returns the first table of a plain `SELECT`, and the rows that the query reads from it.
@@ -50,23 +50,24 @@ pub(super) fn queried_rows(query: &Query) -> Option<(Vec<NameHash>, RowSet)> {
     selected_rows(select.from.first()?, select.from.len() > 1, select.selection.as_ref())
 }
 
-pub(super) fn partition(conditions: Option<&Vec<Expr>>) -> RowSet {
+pub(super) fn partition_rows(conditions: Option<&Vec<Expr>>) -> RowSet {
     let columns = ColumnResolver { qualifier: None, has_others: false };
     conditions
         .into_iter()
         .flatten()
-        .map(|it| columns.rows(it, MAX_DEPTH))
+        .map(|it| columns.rows_matching(it, MAX_DEPTH))
         .fold(RowSet::default(), RowSet::and)
 }
 
 /// Returns the rows that an insert adds, constrained by the named columns that have constant values.
 pub(super) fn inserted_rows(insert: &Insert) -> RowSet {
-    let columns: Vec<Option<NameHash>> = insert.columns.iter().map(|column| name_of(column).pop()).collect();
+    let columns: Vec<Option<NameHash>> =
+        insert.columns.iter().map(|column| hash_table_name(column).pop()).collect();
     let row = |values: &mut dyn Iterator<Item = &Expr>| {
         let known = columns
             .iter()
             .zip(values)
-            .filter_map(|(name, value)| Some(RowSet::equal((*name)?, &constant(value)?)));
+            .filter_map(|(name, value)| Some(RowSet::where_equal((*name)?, &constant_text(value)?)));
         known.fold(RowSet::default(), RowSet::and)
     };
     match insert.source.as_ref().map(|query| &*query.body) {
@@ -92,13 +93,17 @@ struct ColumnResolver {
 }
 
 impl ColumnResolver {
-    fn rows(&self, condition: &Expr, depth: usize) -> RowSet {
+    fn rows_matching(&self, condition: &Expr, depth: usize) -> RowSet {
         use BinaryOperator::{And, Eq, GtEq, LtEq, Or};
         let Some(depth) = depth.checked_sub(1) else { return RowSet::default() };
         match condition {
-            Expr::Nested(inner) => self.rows(inner, depth),
-            Expr::BinaryOp { left, op: And, right } => self.rows(left, depth).and(self.rows(right, depth)),
-            Expr::BinaryOp { left, op: Or, right } => self.rows(left, depth).or(self.rows(right, depth)),
+            Expr::Nested(inner) => self.rows_matching(inner, depth),
+            Expr::BinaryOp { left, op: And, right } => {
+                self.rows_matching(left, depth).and(self.rows_matching(right, depth))
+            }
+            Expr::BinaryOp { left, op: Or, right } => {
+                self.rows_matching(left, depth).or(self.rows_matching(right, depth))
+            }
             Expr::BinaryOp { left, op, right } => self.comparison_rows(left, op, right),
             Expr::Between { expr, negated: false, low, high } => {
                 self.comparison_rows(expr, &GtEq, low).and(self.comparison_rows(expr, &LtEq, high))
@@ -114,22 +119,23 @@ impl ColumnResolver {
 
     fn comparison_rows(&self, left: &Expr, operator: &BinaryOperator, right: &Expr) -> RowSet {
         use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq};
-        let plain = self.column(left).zip(constant(right));
+        let plain = self.resolve_column(left).zip(constant_text(right));
         let is_mirrored = plain.is_none();
-        let Some((name, value)) = plain.or_else(|| self.column(right).zip(constant(left))) else {
+        let Some((name, value)) = plain.or_else(|| self.resolve_column(right).zip(constant_text(left)))
+        else {
             return RowSet::default();
         };
         match (operator, is_mirrored) {
-            (Eq, _) => RowSet::equal(name, &value),
-            (Gt, false) | (Lt, true) => RowSet::above(name, Excluded(&value)),
-            (GtEq, false) | (LtEq, true) => RowSet::above(name, Included(&value)),
-            (Lt, false) | (Gt, true) => RowSet::below(name, Excluded(&value)),
-            (LtEq, false) | (GtEq, true) => RowSet::below(name, Included(&value)),
+            (Eq, _) => RowSet::where_equal(name, &value),
+            (Gt, false) | (Lt, true) => RowSet::where_above(name, Excluded(&value)),
+            (GtEq, false) | (LtEq, true) => RowSet::where_above(name, Included(&value)),
+            (Lt, false) | (Gt, true) => RowSet::where_below(name, Excluded(&value)),
+            (LtEq, false) | (GtEq, true) => RowSet::where_below(name, Included(&value)),
             _ => RowSet::default(),
         }
     }
 
-    fn column(&self, expression: &Expr) -> Option<NameHash> {
+    fn resolve_column(&self, expression: &Expr) -> Option<NameHash> {
         match expression {
             Expr::Identifier(name) if !self.has_others => Some(NameHash::caseless(&name.value)),
             Expr::CompoundIdentifier(names) => {
@@ -142,7 +148,7 @@ impl ColumnResolver {
     }
 }
 
-fn constant(mut expression: &Expr) -> Option<String> {
+fn constant_text(mut expression: &Expr) -> Option<String> {
     let mut sign = "";
     for _ in 0..MAX_DEPTH {
         match expression {

@@ -20,7 +20,9 @@ use sqlparser::{
 use std::collections::BTreeSet;
 
 use self::{
-    conditions::{inserted_rows, matching_rows, name_of, partition, queried_rows, selected_rows},
+    conditions::{
+        hash_table_name, inserted_rows, matching_rows, partition_rows, queried_rows, selected_rows,
+    },
     tokens::keyword,
 };
 use crate::rows::{NameHash, RowSet};
@@ -105,7 +107,7 @@ impl SqlEffects {
             return Self::default();
         }
         let datasets: BTreeSet<Vec<NameHash>> =
-            datasets.iter().map(|name| tokens::parts(name).collect()).collect();
+            datasets.iter().map(|name| tokens::hash_name_parts(name).collect()).collect();
         let mut read_as = |dialect: &dyn Dialect| {
             *bytes_left = bytes_left.saturating_sub(sql.len());
             Self::read_as(sql, dialect, &datasets)
@@ -115,7 +117,7 @@ impl SqlEffects {
     }
 
     fn read_as(sql: &str, dialect: &dyn Dialect, datasets: &BTreeSet<Vec<NameHash>>) -> Option<Self> {
-        let tokens = tokens::clean(Tokenizer::new(dialect, sql).tokenize().ok()?);
+        let tokens = tokens::normalize_tokens(Tokenizer::new(dialect, sql).tokenize().ok()?);
         let mut seen = BTreeSet::new();
         let namesakes =
             datasets.iter().filter_map(|name| name.last().copied()).filter(|table| !seen.insert(*table));
@@ -123,7 +125,7 @@ impl SqlEffects {
             StatementAnalyzer { ambiguous_names: namesakes.collect(), ..StatementAnalyzer::default() };
         for statement in tokens.split(|token| *token == Token::SemiColon).filter(|tokens| !tokens.is_empty())
         {
-            reader.statement(statement, dialect)?;
+            reader.analyze_statement(statement, dialect)?;
         }
         Some(Self {
             is_fully_parsed: true,
@@ -139,7 +141,7 @@ impl SqlEffects {
                 return Self::default();
             }
             for (name, effect) in &script.tables {
-                let Some(table) = tables.iter_mut().find(|table| is_same(&table.name, name)) else {
+                let Some(table) = tables.iter_mut().find(|table| may_be_same_table(&table.name, name)) else {
                     tables.push(TableState {
                         name: name.clone(),
                         effect: effect.clone(),
@@ -162,10 +164,10 @@ impl SqlEffects {
 
     /// Returns the effect on the table with this fully qualified name. The SQL may omit leading qualifiers.
     pub(crate) fn effect(&self, name: &str) -> Option<&TableEffect> {
-        let name: Vec<NameHash> = tokens::parts(name).collect();
+        let name: Vec<NameHash> = tokens::hash_name_parts(name).collect();
         self.tables
             .iter()
-            .filter(|(own, _)| is_same(own, &name))
+            .filter(|(own, _)| may_be_same_table(own, &name))
             .max_by_key(|(own, _)| own.len())
             .map(|(_, effect)| effect)
     }
@@ -175,7 +177,7 @@ impl SqlEffects {
     }
 }
 
-fn is_same(one: &[NameHash], other: &[NameHash]) -> bool {
+fn may_be_same_table(one: &[NameHash], other: &[NameHash]) -> bool {
     one.ends_with(other) || other.ends_with(one)
 }
 
@@ -211,15 +213,16 @@ impl TableState {
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the parser's enums have hundreds of variants")]
 impl StatementAnalyzer {
-    fn statement(&mut self, tokens: &[Token], dialect: &dyn Dialect) -> Option<()> {
+    fn analyze_statement(&mut self, tokens: &[Token], dialect: &dyn Dialect) -> Option<()> {
         use Keyword as K;
         let first = keyword(tokens.first()?);
         // These statements change no rows, and their options differ between databases.
         if [K::ANALYZE, K::VACUUM, K::GRANT, K::REVOKE, K::COMMENT, K::USE].contains(&first) {
             return Some(());
         }
-        let mut parser =
-            Parser::new(dialect).with_recursion_limit(MAX_RECURSION).with_tokens(tokens::for_parser(tokens)?);
+        let mut parser = Parser::new(dialect)
+            .with_recursion_limit(MAX_RECURSION)
+            .with_tokens(tokens::simplify_for_parser(tokens)?);
         let statement =
             parser.parse_statement().ok().filter(|_| parser.peek_token_ref().token == Token::EOF)?;
         self.is_serial |= tokens.iter().any(|token| {
@@ -236,18 +239,18 @@ impl StatementAnalyzer {
         };
         // The condition narrows only one reference to its table. Any other reference reads all rows.
         let mut narrowed = query.and_then(|query| queried_rows(query));
-        for name in tokens::sources(tokens) {
+        for name in tokens::from_clause_names(tokens) {
             let rows = narrowed.take_if(|(own, _)| *own == name).map(|(_, rows)| rows);
             self.read(name, rows.unwrap_or_default(), locks)?;
         }
-        self.writes(&statement)
+        self.record_writes(&statement)
     }
 
-    fn writes(&mut self, statement: &Statement) -> Option<()> {
-        let all = |name| (name_of(name), RowSet::default());
+    fn record_writes(&mut self, statement: &Statement) -> Option<()> {
+        let all = |name| (hash_table_name(name), RowSet::default());
         match statement {
-            Statement::Query(query) => self.query(query)?,
-            Statement::Insert(insert) => self.insert(insert)?,
+            Statement::Query(query) => self.record_query_writes(query)?,
+            Statement::Insert(insert) => self.record_insert(insert)?,
             Statement::Update(update) => {
                 let (name, rows) =
                     selected_rows(&update.table, update.from.is_some(), update.selection.as_ref())?;
@@ -255,7 +258,9 @@ impl StatementAnalyzer {
                     AssignmentTarget::ColumnName(column) => std::slice::from_ref(column),
                     AssignmentTarget::Tuple(columns) => columns,
                 });
-                let rows = columns.filter_map(|column| name_of(column).pop()).fold(rows, RowSet::without);
+                let rows = columns
+                    .filter_map(|column| hash_table_name(column).pop())
+                    .fold(rows, RowSet::without_column);
                 self.write(Write::Change, (name, rows))?;
             }
             Statement::Delete(delete) => {
@@ -274,9 +279,9 @@ impl StatementAnalyzer {
             }
             Statement::Truncate(truncate) => {
                 for table in &truncate.table_names {
-                    self.table(name_of(&table.name), true)?;
-                    let rows = partition(truncate.partitions.as_ref());
-                    self.write(Write::Delete, (name_of(&table.name), rows))?;
+                    self.table_state_mut(hash_table_name(&table.name), true)?;
+                    let rows = partition_rows(truncate.partitions.as_ref());
+                    self.write(Write::Delete, (hash_table_name(&table.name), rows))?;
                 }
             }
             Statement::Drop { names, .. } => {
@@ -295,7 +300,7 @@ impl StatementAnalyzer {
                 let excludes =
                     matches!(lock.lock_mode, None | Some(ShareRowExclusive | Exclusive | AccessExclusive));
                 for table in &lock.tables {
-                    self.table(name_of(&table.name), excludes)?;
+                    self.table_state_mut(hash_table_name(&table.name), excludes)?;
                 }
             }
             Statement::StartTransaction { statements, .. } if statements.is_empty() => {
@@ -317,43 +322,47 @@ impl StatementAnalyzer {
     }
 
     /// Records the writes in a query. A `WITH` clause may precede a write, and may contain writes itself.
-    fn query(&mut self, query: &Query) -> Option<()> {
-        query.with.iter().flat_map(|with| &with.cte_tables).try_for_each(|table| self.query(&table.query))?;
+    fn record_query_writes(&mut self, query: &Query) -> Option<()> {
+        query
+            .with
+            .iter()
+            .flat_map(|with| &with.cte_tables)
+            .try_for_each(|table| self.record_query_writes(&table.query))?;
         match &*query.body {
             SetExpr::Insert(inner)
             | SetExpr::Update(inner)
             | SetExpr::Delete(inner)
-            | SetExpr::Merge(inner) => self.writes(inner),
+            | SetExpr::Merge(inner) => self.record_writes(inner),
             _ => Some(()),
         }
     }
 
-    fn insert(&mut self, insert: &Insert) -> Option<()> {
+    fn record_insert(&mut self, insert: &Insert) -> Option<()> {
         let TableObject::TableName(name) = &insert.table else { return None };
-        let rows = partition(insert.partitioned.as_ref());
+        let rows = partition_rows(insert.partitioned.as_ref());
         let only_adds = matches!(
             insert.on,
             None | Some(OnInsert::OnConflict(OnConflict { action: OnConflictAction::DoNothing, .. }))
         );
         if insert.overwrite {
-            self.write(Write::Replace, (name_of(name), rows))
+            self.write(Write::Replace, (hash_table_name(name), rows))
         } else if only_adds && !insert.replace_into {
-            self.write(Write::Append, (name_of(name), rows.and(inserted_rows(insert))))
+            self.write(Write::Append, (hash_table_name(name), rows.and(inserted_rows(insert))))
         } else {
             // The updated row may differ from the inserted one in every column except its key.
-            self.write(Write::Change, (name_of(name), rows))
+            self.write(Write::Change, (hash_table_name(name), rows))
         }
     }
 
     fn read(&mut self, name: Vec<NameHash>, rows: RowSet, locks: bool) -> Option<()> {
-        let table = self.table(name, locks)?;
+        let table = self.table_state_mut(name, locks)?;
         table.read = table.read.take().into_iter().chain([rows]).reduce(RowSet::or);
         Some(())
     }
 
     fn write(&mut self, how: Write, (name, rows): (Vec<NameHash>, RowSet)) -> Option<()> {
         let transaction = self.transaction;
-        let table = self.table(name, false)?;
+        let table = self.table_state_mut(name, false)?;
         table.effect.read.clone_from(&table.read);
         table.effect.is_atomic = transaction.is_some() && transaction == table.transaction;
         table.effect.add_write(how, rows);
@@ -362,9 +371,10 @@ impl StatementAnalyzer {
 
     /// Returns the state of the named table, creating it if needed. Only a lock taken at the first access
     /// protects the table.
-    fn table(&mut self, name: Vec<NameHash>, locks: bool) -> Option<&mut TableState> {
+    fn table_state_mut(&mut self, name: Vec<NameHash>, locks: bool) -> Option<&mut TableState> {
         let is_unique = !self.ambiguous_names.contains(name.last()?);
-        let is_it = |table: &TableState| table.name == name || (is_unique && is_same(&table.name, &name));
+        let is_it =
+            |table: &TableState| table.name == name || (is_unique && may_be_same_table(&table.name, &name));
         if let Some(index) = self.tables.iter().position(is_it) {
             return self.tables.get_mut(index);
         }

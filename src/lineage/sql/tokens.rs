@@ -1,7 +1,8 @@
 //! Token-level SQL analysis: where statements end, which tables they read, and whether they are safe to
 //! parse.
 //!
-//! Invariant: the output of `for_parser` is small and shallow enough not to overflow a thread's stack.
+//! Invariant: the output of `simplify_for_parser` is small and shallow enough not to overflow a thread's
+//! stack.
 
 use sqlparser::{keywords::Keyword, tokenizer::Token};
 
@@ -23,12 +24,12 @@ pub(super) fn keyword(token: &Token) -> Keyword {
 }
 
 /// Returns the hashed parts of a dotted name. BigQuery puts the whole name in one pair of quotes.
-pub(super) fn parts(name: &str) -> impl Iterator<Item = NameHash> {
+pub(super) fn hash_name_parts(name: &str) -> impl Iterator<Item = NameHash> {
     name.split('.').map(NameHash::caseless)
 }
 
 /// Removes whitespace, and converts the `%s` and `%(name)s` parameters of Python drivers into placeholders.
-pub(super) fn clean(tokens: Vec<Token>) -> Vec<Token> {
+pub(super) fn normalize_tokens(tokens: Vec<Token>) -> Vec<Token> {
     let mut cleaned = Vec::new();
     for token in tokens {
         let is_s = matches!(&token, Token::Word(word) if word.value == "s");
@@ -52,7 +53,7 @@ pub(super) fn clean(tokens: Vec<Token>) -> Vec<Token> {
 
 /// Returns the names in a statement's `FROM` clauses, at any depth. Some may not be tables, which is harmless
 /// because only data sets are looked up.
-pub(super) fn sources(statement: &[Token]) -> Vec<Vec<NameHash>> {
+pub(super) fn from_clause_names(statement: &[Token]) -> Vec<Vec<NameHash>> {
     use Keyword as K;
     let (mut names, mut is_in_from, mut outer) = (Vec::new(), false, Vec::new());
     for (index, token) in statement.iter().enumerate() {
@@ -66,7 +67,7 @@ pub(super) fn sources(statement: &[Token]) -> Vec<Vec<NameHash>> {
             is_in_from = outer.pop().unwrap_or(false);
         } else if opens || (is_in_from && (*token == Token::Comma || word == K::ONLY)) {
             is_in_from = true;
-            names.push(name_at(&statement[index + 1..]));
+            names.push(parse_leading_name(&statement[index + 1..]));
         } else if [K::WHERE, K::GROUP, K::ORDER, K::SELECT, K::SET, K::RETURNING].contains(&word) {
             is_in_from = false;
         }
@@ -75,12 +76,12 @@ pub(super) fn sources(statement: &[Token]) -> Vec<Vec<NameHash>> {
     names
 }
 
-fn name_at(tokens: &[Token]) -> Vec<NameHash> {
+fn parse_leading_name(tokens: &[Token]) -> Vec<NameHash> {
     let mut name = Vec::new();
     // Server, database, schema and table.
     for pair in tokens.chunks(2).take(4) {
         let Token::Word(word) = &pair[0] else { break };
-        name.extend(parts(&word.value));
+        name.extend(hash_name_parts(&word.value));
         if pair.get(1) != Some(&Token::Period) {
             break;
         }
@@ -90,7 +91,7 @@ fn name_at(tokens: &[Token]) -> Vec<NameHash> {
 
 /// Simplifies a statement for the parser by emptying its subqueries and, if it is too long, its value lists.
 /// Neither step changes what the statement writes.
-pub(super) fn for_parser(statement: &[Token]) -> Option<Vec<Token>> {
+pub(super) fn simplify_for_parser(statement: &[Token]) -> Option<Vec<Token>> {
     let is_long = statement.len() > MAX_TOKENS;
     let (mut kept, mut rest, mut depth) = (Vec::new(), statement, 0_usize);
     let null = || Token::make_keyword("NULL");
@@ -100,15 +101,15 @@ pub(super) fn for_parser(statement: &[Token]) -> Option<Vec<Token>> {
             && next.is_some_and(|next| [Keyword::SELECT, Keyword::WITH].contains(&keyword(next)))
         {
             kept.extend([Token::LParen, Token::make_keyword("SELECT"), null(), Token::RParen]);
-            rest = after_group(rest)?;
+            rest = skip_parenthesized_group(rest)?;
         } else if is_long
             && [Keyword::VALUES, Keyword::IN].contains(&keyword(token))
             && next == Some(&Token::LParen)
         {
             kept.extend([token.clone(), Token::LParen, null(), Token::RParen]);
-            rest = after_group(after)?;
+            rest = skip_parenthesized_group(after)?;
             while keyword(token) == Keyword::VALUES && matches!(rest, [Token::Comma, Token::LParen, ..]) {
-                rest = after_group(&rest[1..])?;
+                rest = skip_parenthesized_group(&rest[1..])?;
             }
         } else {
             depth = (depth + usize::from(*token == Token::LParen))
@@ -146,7 +147,7 @@ fn has_flat_joins(tokens: &[Token]) -> bool {
 }
 
 /// Returns the tokens after the leading parenthesized group.
-fn after_group(tokens: &[Token]) -> Option<&[Token]> {
+fn skip_parenthesized_group(tokens: &[Token]) -> Option<&[Token]> {
     let mut depth = 0_i32;
     let end = tokens.iter().position(|token| {
         depth += i32::from(*token == Token::LParen) - i32::from(*token == Token::RParen);

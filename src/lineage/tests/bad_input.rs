@@ -45,7 +45,7 @@ fn flawed_runs_are_reported_and_cause_no_observed_race() {
 }
 
 #[test]
-fn a_task_that_ends_after_its_workflow_counts_until_its_own_end() {
+fn a_task_that_outlives_its_workflow_can_race_until_it_ends() {
     let events =
         [start(0, "a", REBUILD).within("w"), end(5, "w"), start(6, "b", REBUILD), end(7, "a"), end(9, "b")];
     assert_eq!(hazard_summary(&events), "observed two_writers");

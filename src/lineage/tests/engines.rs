@@ -4,13 +4,13 @@ use serde_json::Value;
 
 use super::{
     APPEND, Edit as _, READ, REBUILD, analyze_events, at, decode_events, end, event, hazard_summary,
-    live::{sum, windows},
+    live::{sum, values_per_window},
     start,
 };
 use crate::{EventInbox, EventTimeError, Flaw, Tracker, Version};
 
 /// Returns the events of a dbt node with one child run per statement.
-fn node(name: &str, second: u64, kind: &str, statements: &[&str]) -> Vec<Value> {
+fn dbt_node_events(name: &str, second: u64, kind: &str, statements: &[&str]) -> Vec<Value> {
     let mut events =
         vec![start(second, name, "").with("job.facets.jobType.jobType", kind), end(second + 9, name)];
     for (second, sql) in (second..).zip(statements) {
@@ -31,7 +31,8 @@ fn the_statements_of_a_dbt_node_determine_its_effect() {
         ("TEST", &[REBUILD], "observed two_writers"),
     ];
     for (kind, statements, expected) in rows {
-        let events = [node("a", 1, kind, statements), node("b", 2, kind, statements)].concat();
+        let events =
+            [dbt_node_events("a", 1, kind, statements), dbt_node_events("b", 2, kind, statements)].concat();
         assert_eq!(hazard_summary(&events), expected, "{kind} {statements:?}");
         assert_eq!(analyze_events(&events).flaws.count(Flaw::NoOutputs), 0);
     }
@@ -42,12 +43,15 @@ fn a_running_dbt_model_races_only_once_its_write_is_known() {
     for (statements, expected) in
         [(["SELECT 1", "SELECT 2", APPEND], [0; 3]), ([READ, "SELECT 2", APPEND], [0, 2, 0])]
     {
-        let mut events =
-            [node("model.a", 8, "MODEL", &statements), node("model.b", 9, "MODEL", &statements)].concat();
-        assert_eq!(windows(&events, "writers_at_once"), expected);
+        let mut events = [
+            dbt_node_events("model.a", 8, "MODEL", &statements),
+            dbt_node_events("model.b", 9, "MODEL", &statements),
+        ]
+        .concat();
+        assert_eq!(values_per_window(&events, "writers_at_once"), expected);
         events.retain(|event| event["job"]["facets"]["jobType"].is_object());
         events = events.into_iter().map(|event| event.within("dbt")).collect();
-        assert_eq!(windows(&events, "writers_at_once"), [0], "no statement has arrived");
+        assert_eq!(values_per_window(&events, "writers_at_once"), [0], "no statement has arrived");
     }
 }
 
@@ -84,10 +88,10 @@ fn a_silent_run_under_a_failed_ancestor_races_only_if_it_reports_again() {
         end(15, "next"),
     ];
     assert_eq!(hazard_summary(&events), "possible two_writers");
-    assert_eq!(windows(&events, "writers_at_once"), [0; 4]);
+    assert_eq!(values_per_window(&events, "writers_at_once"), [0; 4]);
     events.extend([event(25, "RUNNING", "killed"), event(35, "RUNNING", "killed")]);
     assert_eq!(hazard_summary(&events), "observed two_writers");
-    assert_eq!(windows(&events, "writers_at_once"), [0, 0, 2, 0]);
+    assert_eq!(values_per_window(&events, "writers_at_once"), [0, 0, 2, 0]);
 }
 
 #[test]
@@ -98,7 +102,7 @@ fn a_retry_does_not_race_with_the_job_of_its_killed_attempt() {
         start(2, "spark", REBUILD).within("one"),
         attempt(start(12, "two", "")),
     ];
-    assert_eq!(windows(&events, "writers_at_once"), [0; 3]);
+    assert_eq!(values_per_window(&events, "writers_at_once"), [0; 3]);
 }
 
 #[test]
@@ -113,7 +117,7 @@ fn a_job_may_outlive_its_parent() {
         end(999, "a"),
     ];
     assert_eq!(hazard_summary(&events), "observed two_writers");
-    assert_eq!(windows::<100>(&events, "writers_at_once")[99], 2);
+    assert_eq!(values_per_window::<100>(&events, "writers_at_once")[99], 2);
 }
 
 #[test]
@@ -127,7 +131,7 @@ fn events_that_dbt_sends_on_exit_are_accepted_as_late() {
         let (mut inbox, mut tracker) = (EventInbox::default(), Tracker::default());
         tracker.use_rules(version);
         let mut window = |events: &[Value], second| {
-            inbox.follow(&tracker);
+            inbox.sync_with_tracker(&tracker);
             let refused = Vec::from_iter(
                 decode_events(events).into_iter().filter_map(|it| inbox.add(it, at(second)).err()),
             );

@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 
 use super::{
     APPEND, Edit as _, READ, REBUILD, TAKE, at, decode_events, end, event,
-    lost::{LineagePipeline, unknown},
+    lost::{LineagePipeline, unknown_dataset_names},
     start,
 };
-use crate::{Confidence, Hazard, HazardKind, examine, offline::examine_by, races::RaceSearch};
+use crate::{Confidence, Hazard, HazardKind, examine, offline::examine_with_options, races::RaceSearch};
 
 const SQL: [&str; 7] = [REBUILD, TAKE, APPEND, READ, "", "DELETE FROM t", "UPDATE t SET n = 1 WHERE day = 1"];
 
@@ -172,7 +172,7 @@ fn restart(replica: &LineagePipeline) -> LineagePipeline {
     let mut replica = LineagePipeline { inbox, tracker };
     replica.tracker.restore_history(history);
     replica.inbox.restore_seen(seen);
-    replica.inbox.follow(&replica.tracker);
+    replica.inbox.sync_with_tracker(&replica.tracker);
     replica
 }
 
@@ -220,13 +220,13 @@ proptest! {
             let events = replica.inbox.take_before(at(close - 10));
             counted.extend(events.iter().cloned());
             let measured = replica.tracker.advance(events, at(close - 10));
-            replica.inbox.follow(&replica.tracker);
+            replica.inbox.sync_with_tracker(&replica.tracker);
             // A window reports at most eight example hazards.
             prop_assume!(measured.witnesses.len() < 8);
-            let (new, is_unknown) = (races(&measured.witnesses), !unknown(&measured).is_empty());
+            let (new, is_unknown) = (races(&measured.witnesses), !unknown_dataset_names(&measured).is_empty());
             prop_assert!(!is_unknown || !is_within_limits, "unknown at {close} s");
             if !new.is_empty() && !is_unknown {
-                let so_far = examine_by(counted.clone(), RaceSearch { least: Confidence::Observed, is_live: true });
+                let so_far = examine_with_options(counted.clone(), RaceSearch { least: Confidence::Observed, is_live: true });
                 prop_assert!(new.is_subset(&races(&so_far.hazards)), "{new:?} is a false race at {close} s");
             }
             was_unknown |= is_unknown;

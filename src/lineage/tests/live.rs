@@ -22,7 +22,7 @@ pub(super) fn sum(measured: &LineageMeasurement, name: &str) -> usize {
 }
 
 /// Returns a metric's values in the first `N` ten-second windows.
-pub(super) fn windows<const N: usize>(events: &[Value], name: &str) -> [usize; N] {
+pub(super) fn values_per_window<const N: usize>(events: &[Value], name: &str) -> [usize; N] {
     let (mut inbox, mut tracker) = (EventInbox::default(), Tracker::default());
     for event in decode_events(events) {
         inbox.add(event.clone(), event.at()).expect("it is on time");
@@ -45,41 +45,47 @@ fn a_hazard_counts_while_it_lasts_and_is_zero_otherwise() {
             end(45, "b"),
         ]
     };
-    assert_eq!(windows(&three(TAKE), "writers_at_once"), [0, 3, 2, 0, 0]);
-    assert_eq!(windows(&three(TAKE), "lost_updates"), [0, 2, 1, 0, 0]);
-    assert_eq!(windows(&three(APPEND), "writers_at_once"), [0; 5]);
+    assert_eq!(values_per_window(&three(TAKE), "writers_at_once"), [0, 3, 2, 0, 0]);
+    assert_eq!(values_per_window(&three(TAKE), "lost_updates"), [0, 2, 1, 0, 0]);
+    assert_eq!(values_per_window(&three(APPEND), "writers_at_once"), [0; 5]);
     assert_eq!(
-        windows(&[start(1, "a", REBUILD), start(12, "b", READ), end(13, "b")], "readers_of_unfinished"),
+        values_per_window(
+            &[start(1, "a", REBUILD), start(12, "b", READ), end(13, "b")],
+            "readers_of_unfinished"
+        ),
         [0, 1, 0]
     );
-    assert_eq!(windows(&steps("a!x b!x"), "unsafe_accesses"), [1, 0]);
+    assert_eq!(values_per_window(&steps("a!x b!x"), "unsafe_accesses"), [1, 0]);
     let pools = |second, slots| pool_snapshot(second, &[pool("p", slots, &["s"], &["a.t"])]);
-    assert_eq!(windows(&[sensor("s", "a", "t"), pools(5, 1), pools(25, 2)], "waiting_circles"), [1, 1, 0]);
+    assert_eq!(
+        values_per_window(&[sensor("s", "a", "t"), pools(5, 1), pools(25, 2)], "waiting_circles"),
+        [1, 1, 0]
+    );
     for (pools, expected) in [(["p", "p"], 0), (["p", "q"], 2), (["default_pool"; 2], 2)] {
         let writer = |index: usize| {
             start(1, &index.to_string(), TAKE).with("run.facets.airflow.task.pool", pools[index])
         };
-        assert_eq!(windows(&[writer(0), writer(1)], "writers_without_shared_pool"), [expected]);
+        assert_eq!(values_per_window(&[writer(0), writer(1)], "writers_without_shared_pool"), [expected]);
     }
 }
 
 #[test]
-fn a_race_that_only_an_end_reveals_counts_then() {
+fn a_race_revealed_by_an_end_event_is_counted_in_the_window_of_that_event() {
     let events = [
         event(0, "START", "a"),
         start(1, "b", TAKE),
         end(2, "b"),
         start(25, "a", TAKE).with("eventType", "COMPLETE"),
     ];
-    assert_eq!(windows(&events, "writers_at_once"), [0, 0, 2, 0]);
+    assert_eq!(values_per_window(&events, "writers_at_once"), [0, 0, 2, 0]);
 }
 
 #[test]
 fn a_killed_task_is_closed_30_seconds_after_its_workflow_and_races_with_nothing_meanwhile() {
     let events =
         [start(1, "a", TAKE).task("w", "a", "[]"), event(5, "FAIL", "w"), start(12, "b", TAKE), end(15, "b")];
-    assert_eq!(windows(&events, "open_runs"), [1, 1, 1, 0]);
-    assert_eq!(windows(&events, "writers_at_once"), [0; 4]);
+    assert_eq!(values_per_window(&events, "open_runs"), [1, 1, 1, 0]);
+    assert_eq!(values_per_window(&events, "writers_at_once"), [0; 4]);
 }
 
 #[test]
@@ -98,7 +104,7 @@ fn neither_a_refused_end_nor_a_repeated_start_leaves_a_run_open() {
 fn a_run_whose_end_was_missed_is_dropped_after_an_hour() {
     let mut tracker = Tracker::default();
     tracker.advance(decode_events(&[start(1, "a", TAKE)]), at(10));
-    tracker.miss(at(15));
+    tracker.record_missed_events(at(15));
     assert!([20, 30, 3_610].map(|now| tracker.advance(Vec::new(), at(now)).is_partial) == [true; 3]);
     let measured = tracker.advance(decode_events(&[start(3_615, "b", TAKE)]), at(3_620));
     assert_eq!((measured.is_partial, sum(&measured, "writers_at_once")), (false, 0));

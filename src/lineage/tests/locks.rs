@@ -65,7 +65,7 @@ fn the_timeline_shows_the_interleaving() {
 proptest! {
     /// Checks the detector against a reference model that defines happens-before as paths in a graph.
     #[test]
-    fn an_access_is_unprotected_just_when_no_path_orders_it(program in vec((0..3_usize, 0..6_usize), 0..12)) {
+    fn an_access_is_unprotected_exactly_when_no_happens_before_path_orders_it(program in vec((0..3_usize, 0..6_usize), 0..12)) {
         let words = ["@?x", "@!x", "@+L @-L", "@+M @-M", "@+L @-L", "@+M @-M"];
         let mut before: Vec<u32> = Vec::new();
         let mut has_race = false;

@@ -20,7 +20,7 @@ pub(super) struct LineagePipeline {
 impl LineagePipeline {
     pub(super) fn new() -> Self {
         let mut replica = Self::default();
-        replica.inbox.follow(&replica.tracker);
+        replica.inbox.sync_with_tracker(&replica.tracker);
         replica
     }
 
@@ -37,22 +37,22 @@ impl LineagePipeline {
 
     fn close(&mut self, second: u64) -> LineageMeasurement {
         let measured = self.tracker.advance(self.inbox.take_before(at(second)), at(second));
-        self.inbox.follow(&self.tracker);
+        self.inbox.sync_with_tracker(&self.tracker);
         measured
     }
 
     /// Closes a window, and returns the names of its unknown data sets. `*` means all data sets.
-    fn unknown(&mut self, second: u64) -> String {
-        unknown(&self.close(second)).join(" ").replace("shop.public.", "")
+    fn close_and_list_unknown(&mut self, second: u64) -> String {
+        unknown_dataset_names(&self.close(second)).join(" ").replace("shop.public.", "")
     }
 }
 
-pub(super) fn unknown(measured: &LineageMeasurement) -> Vec<&str> {
+pub(super) fn unknown_dataset_names(measured: &LineageMeasurement) -> Vec<&str> {
     let flags = measured.gauges.iter().filter(|gauge| gauge.name == UNKNOWN_METRIC && gauge.value == 1);
     flags.map(|gauge| gauge.attributes[0].1.as_str()).chain(measured.is_partial.then_some("*")).collect()
 }
 
-fn on_u(event: Value) -> Value {
+fn with_output_table_u(event: Value) -> Value {
     event.with("outputs.0.name", "shop.public.u")
 }
 
@@ -78,10 +78,10 @@ fn a_lost_event_makes_only_the_data_sets_of_its_run_unknown() {
     ];
     for (lost, expected) in rows {
         let mut replica = LineagePipeline::new();
-        replica.post(1, &[on_u(start(1, "open", APPEND))]);
-        assert_eq!(replica.unknown(10), "");
+        replica.post(1, &[with_output_table_u(start(1, "open", APPEND))]);
+        assert_eq!(replica.close_and_list_unknown(10), "");
         assert_eq!(replica.post(12, std::slice::from_ref(&lost)), 1);
-        assert_eq!(replica.unknown(20), expected, "{:.300}", lost.to_string());
+        assert_eq!(replica.close_and_list_unknown(20), expected, "{:.300}", lost.to_string());
     }
 }
 
@@ -90,10 +90,10 @@ fn a_data_set_is_unknown_until_the_run_ends_or_for_an_hour() {
     for has_end in [true, false] {
         let mut replica = LineagePipeline::new();
         replica.post(1, &[start(1, "a", REBUILD).with("eventTime", "")]);
-        assert_eq!([10, 1_000, 2_000].map(|second| replica.unknown(second)), ["t"; 3]);
+        assert_eq!([10, 1_000, 2_000].map(|second| replica.close_and_list_unknown(second)), ["t"; 3]);
         replica.post(2_001, &Vec::from_iter(has_end.then(|| end(2_001, "a"))));
         let expected = ["t", if has_end { "" } else { "t" }, ""];
-        assert_eq!([2_010, 2_020, 3_610].map(|second| replica.unknown(second)), expected);
+        assert_eq!([2_010, 2_020, 3_610].map(|second| replica.close_and_list_unknown(second)), expected);
     }
 }
 
@@ -101,19 +101,25 @@ fn a_data_set_is_unknown_until_the_run_ends_or_for_an_hour() {
 fn a_lost_end_causes_no_false_race_and_other_races_still_count() {
     let mut replica = LineagePipeline::new();
     replica.post(1, &[start(1, "a", REBUILD), end(2, "a").with("eventTime", ""), start(5, "b", REBUILD)]);
-    replica.post(6, &[on_u(start(6, "c", "")), on_u(start(6, "d", ""))]);
+    replica.post(6, &[with_output_table_u(start(6, "c", "")), with_output_table_u(start(6, "d", ""))]);
     let measured = replica.close(10);
     assert_eq!((sum(&measured, "writers_at_once"), measured.flaws.count(Flaw::BadEvent)), (2, 1));
-    assert_eq!(unknown(&measured), ["shop.public.t"]);
+    assert_eq!(unknown_dataset_names(&measured), ["shop.public.t"]);
 }
 
 #[test]
 fn a_late_duplicate_marks_no_data_set_as_unknown() {
     let (mut replica, events) = (LineagePipeline::new(), [start(1, "a", REBUILD), end(2, "a")]);
     for second in [5, 15, 1_000, 80_000] {
-        assert_eq!((replica.post(second, &events), replica.unknown(second + 5)), (0, String::new()));
+        assert_eq!(
+            (replica.post(second, &events), replica.close_and_list_unknown(second + 5)),
+            (0, String::new())
+        );
     }
-    assert_eq!((replica.post(80_010, &[start(3, "b", REBUILD)]), replica.unknown(80_020)), (1, "t".into()));
+    assert_eq!(
+        (replica.post(80_010, &[start(3, "b", REBUILD)]), replica.close_and_list_unknown(80_020)),
+        (1, "t".into())
+    );
 }
 
 #[test]
@@ -132,24 +138,24 @@ fn a_lost_step_or_pool_makes_its_resource_unknown() {
         (40, lock(40).with("eventTime", ""), "lock ledger"),
     ] {
         replica.post(second, &[lost]);
-        assert_eq!(replica.unknown(second + 5), expected, "at {second} s");
+        assert_eq!(replica.close_and_list_unknown(second + 5), expected, "at {second} s");
     }
 }
 
 #[test]
-fn a_run_that_overlaps_forgotten_ones_makes_its_data_sets_unknown() {
+fn a_run_that_overlaps_evicted_runs_makes_its_data_sets_unknown() {
     let mut ended = vec![decode_events(&[end(5, "x")]).remove(0); MAX_KEPT + 1];
     ended.iter_mut().enumerate().for_each(|(number, event)| event.run.key = NameHash::of(&number));
     for (ended, expected) in [(&ended[..], "t"), (&ended[1..], "")] {
         let mut replica = LineagePipeline::new();
         replica.tracker.advance([&decode_events(&[event(1, "START", "a")]), ended].concat(), at(10));
         replica.post(12, &[start(12, "a", REBUILD).with("eventType", "COMPLETE")]);
-        assert_eq!(replica.unknown(20), expected);
+        assert_eq!(replica.close_and_list_unknown(20), expected);
     }
 }
 
 #[test]
-fn late_starts_wait_for_the_ends_that_follow_them() {
+fn late_start_events_are_held_until_their_end_events_arrive() {
     let mut replica = LineagePipeline::new();
     replica.post(1, &[event(1, "START", "dbt")]);
     replica.close(90);
@@ -184,11 +190,14 @@ fn a_request_has_a_limit_on_its_sql() {
     let mut replica = LineagePipeline::new();
     replica.post(2, &events);
     let measured = replica.close(10);
-    assert_eq!((measured.flaws.count(Flaw::UnreadableSql), unknown(&measured)), (0, vec!["shop.public.t"]));
+    assert_eq!(
+        (measured.flaws.count(Flaw::UnreadableSql), unknown_dataset_names(&measured)),
+        (0, vec!["shop.public.t"])
+    );
 }
 
 #[test]
-fn a_lost_statement_leaves_its_model_out() {
+fn a_dbt_model_with_a_lost_statement_is_excluded_from_detection() {
     let model = |name: &str| {
         let statement =
             event(2, "START", &format!("{name}.sql")).within(name).with("job.facets.sql.query", APPEND);
@@ -204,28 +213,31 @@ fn a_lost_statement_leaves_its_model_out() {
     replica.post(3, &events);
     for second in [10, 20, 30] {
         let measured = replica.close(second);
-        assert_eq!((sum(&measured, "writers_at_once"), unknown(&measured)), (0, vec!["shop.public.t"]));
+        assert_eq!(
+            (sum(&measured, "writers_at_once"), unknown_dataset_names(&measured)),
+            (0, vec!["shop.public.t"])
+        );
     }
-    assert_eq!(replica.unknown(40), "");
+    assert_eq!(replica.close_and_list_unknown(40), "");
 }
 
 #[test]
-fn a_run_that_may_overlap_a_left_out_one_makes_their_data_set_unknown() {
+fn a_possible_overlap_with_an_excluded_run_makes_the_shared_data_set_unknown() {
     let mut replica = LineagePipeline::new();
     replica.post(1, &[event(1, "START", "b"), start(1, "a", REBUILD).with("eventTime", ""), end(5, "a")]);
-    assert_eq!([10, 20].map(|second| replica.unknown(second)), ["t", ""]);
+    assert_eq!([10, 20].map(|second| replica.close_and_list_unknown(second)), ["t", ""]);
     replica.post(500, &[start(500, "b", REBUILD).with("eventType", "COMPLETE")]);
-    assert_eq!(replica.unknown(510), "t");
+    assert_eq!(replica.close_and_list_unknown(510), "t");
     replica.post(520, &[start(520, "silent", REBUILD)]);
-    assert_eq!(replica.unknown(530), "");
-    replica.tracker.miss(at(540));
-    assert_eq!([550, 560, 4_200].map(|second| replica.unknown(second)), ["*", "*", ""]);
+    assert_eq!(replica.close_and_list_unknown(530), "");
+    replica.tracker.record_missed_events(at(540));
+    assert_eq!([550, 560, 4_200].map(|second| replica.close_and_list_unknown(second)), ["*", "*", ""]);
     replica.post(4_300, &[start(4_300, "c", REBUILD)]);
-    assert_eq!(replica.unknown(4_310), "t");
+    assert_eq!(replica.close_and_list_unknown(4_310), "t");
 }
 
 #[test]
-fn a_dbt_command_may_send_even_its_start_at_its_end() {
+fn a_dbt_command_may_delay_its_own_start_event_until_it_exits() {
     let dbt = |event: Value| event.with("job.facets.jobType.integration", "DBT");
     let command =
         [event(1, "START", "dbt"), start(10, "a", REBUILD).within("dbt"), end(30, "a").within("dbt")];
@@ -235,7 +247,7 @@ fn a_dbt_command_may_send_even_its_start_at_its_end() {
         replica.close(30);
         replica.close(2_980);
         assert_eq!(replica.post(2_999, &command.clone().map(dbt)), 0);
-        assert_eq!(replica.unknown(2_990), "");
+        assert_eq!(replica.close_and_list_unknown(2_990), "");
         replica.post(3_001, &[dbt(end(ends_at, "dbt"))]);
         let windows = [3_000, 3_010].map(|second| replica.close(second));
         let most = |name| windows.iter().map(|measured| sum(measured, name)).max().unwrap_or(0);
@@ -253,15 +265,24 @@ fn missed_events_neither_hide_nor_invent_nor_repeat_a_race() {
     let mut replica = LineagePipeline::new();
     replica.post(
         1,
-        &[model("model.a"), model("model.b"), on_u(start(1, "c", "")), on_u(start(1, "d", "")), end(2, "d")],
+        &[
+            model("model.a"),
+            model("model.b"),
+            with_output_table_u(start(1, "c", "")),
+            with_output_table_u(start(1, "d", "")),
+            end(2, "d"),
+        ],
     );
     assert_eq!(replica.close(10).witnesses.len(), 1);
-    replica.tracker.miss(at(15));
+    replica.tracker.record_missed_events(at(15));
     replica.close(20);
     replica.post(25, &[end(25, "model.a"), end(25, "model.b"), end(25, "c")]);
     let measured = replica.close(30);
-    assert_eq!((sum(&measured, "writers_at_once"), unknown(&measured)), (0, vec!["shop.public.t"]));
-    assert_eq!(replica.unknown(40), "");
-    replica.post(45, &[on_u(start(12, "late", "")), end(14, "late")]);
-    assert_eq!(replica.unknown(50), "u");
+    assert_eq!(
+        (sum(&measured, "writers_at_once"), unknown_dataset_names(&measured)),
+        (0, vec!["shop.public.t"])
+    );
+    assert_eq!(replica.close_and_list_unknown(40), "");
+    replica.post(45, &[with_output_table_u(start(12, "late", "")), end(14, "late")]);
+    assert_eq!(replica.close_and_list_unknown(50), "u");
 }

@@ -3,7 +3,9 @@
 use serde_json::{Value, json};
 
 use super::{Edit as _, analyze_events, at, decode_events, end, event, hazard_summary};
-use crate::{Flaw, Gauge, LineageMeasurement, Tracker, Version, names::canonical, respell};
+use crate::{
+    Flaw, Gauge, LineageMeasurement, Tracker, Version, copy_gauges_to_spellings, names::canonicalize_name,
+};
 
 const WRITERS: &str = "observed two_writers";
 
@@ -13,17 +15,17 @@ fn dataset(spelling: &str) -> Value {
     json!({"namespace": namespace, "name": name})
 }
 
-fn linked(path: &str, table: &str) -> Value {
+fn dataset_with_symlink(path: &str, table: &str) -> Value {
     dataset(path).with("facets.symlinks.identifiers", json!([dataset(table)]))
 }
 
-fn writers([one, other]: [Value; 2]) -> [Value; 4] {
+fn overlapping_writers([one, other]: [Value; 2]) -> [Value; 4] {
     let writes = |second, run, output| event(second, "START", run).with("outputs", json!([output]));
     [writes(1, "a", one), writes(2, "b", other), end(5, "a"), end(6, "b")]
 }
 
 #[test]
-fn spellings_of_one_data_set_race() {
+fn writes_to_different_spellings_of_one_data_set_race() {
     for pair in [
         ["mssql://db [wh].[dbo].[t]", "sqlserver://DB,1433 wh.dbo.t"],
         ["oracle://db wh.s.t", "oracle://db:1521 WH.S.T"],
@@ -41,11 +43,14 @@ fn spellings_of_one_data_set_race() {
         ["hdfs://nn wh/t", "hdfs://nn:8020 /wh/t"],
         ["file:// /wh/t", "file /wh/t"],
     ] {
-        assert_eq!(hazard_summary(&writers(pair.map(dataset))), WRITERS, "{pair:?}");
+        assert_eq!(hazard_summary(&overlapping_writers(pair.map(dataset))), WRITERS, "{pair:?}");
     }
     let table = "hive://meta wh.t";
     assert_eq!(
-        hazard_summary(&writers([linked("s3://lake t-1", table), linked("s3://lake t-2", table)])),
+        hazard_summary(&overlapping_writers([
+            dataset_with_symlink("s3://lake t-1", table),
+            dataset_with_symlink("s3://lake t-2", table)
+        ])),
         WRITERS
     );
 }
@@ -60,7 +65,7 @@ fn similar_data_set_names_are_reported() {
         (["s3://lake wh/t/day=1", "s3://lake wh/t/day=2"], 0),
         (["kafka://broker t", "kafka://broker t"], 0),
     ] {
-        let examined = analyze_events(&writers(pair.map(dataset)));
+        let examined = analyze_events(&overlapping_writers(pair.map(dataset)));
         assert_eq!(
             (examined.hazards.len(), examined.flaws.count(Flaw::SimilarNames)),
             (0, similar),
@@ -72,41 +77,50 @@ fn similar_data_set_names_are_reported() {
 #[test]
 fn paths_and_symlinks_neither_invent_nor_hide_a_race() {
     for ends in [["env=prod/orders", "env=prod/users"], ["env=prod", "env=dev"]] {
-        let tables = ends.map(|end| linked(&format!("s3://lake data/{end}"), &format!("hive://meta {end}")));
-        let mut events = writers(ends.map(|end| dataset(&format!("hive://meta {end}")))).to_vec();
+        let tables = ends
+            .map(|end| dataset_with_symlink(&format!("s3://lake data/{end}"), &format!("hive://meta {end}")));
+        let mut events = overlapping_writers(ends.map(|end| dataset(&format!("hive://meta {end}")))).to_vec();
         events.push(event(9, "COMPLETE", "reader").with("inputs", json!(tables)));
         assert_eq!(hazard_summary(&events), "", "{ends:?}");
     }
     let path = "s3://lake data/env=prod";
-    assert_eq!(hazard_summary(&writers([linked(path, "hive://meta t"), dataset(path)])), WRITERS);
     assert_eq!(
-        hazard_summary(&writers([1, 2].map(|day| linked(&format!("bigquery p.d.t${day}"), "hive://meta t")))),
+        hazard_summary(&overlapping_writers([dataset_with_symlink(path, "hive://meta t"), dataset(path)])),
+        WRITERS
+    );
+    assert_eq!(
+        hazard_summary(&overlapping_writers(
+            [1, 2].map(|day| dataset_with_symlink(&format!("bigquery p.d.t${day}"), "hive://meta t"))
+        )),
         ""
     );
-    let table = || linked("s3://lake warehouse/t", "s3://lake/warehouse wh.t");
-    let appends =
-        writers([table(), table()]).map(|it| it.with("job.facets.sql.query", "INSERT INTO wh.t VALUES (1)"));
+    let table = || dataset_with_symlink("s3://lake warehouse/t", "s3://lake/warehouse wh.t");
+    let appends = overlapping_writers([table(), table()])
+        .map(|it| it.with("job.facets.sql.query", "INSERT INTO wh.t VALUES (1)"));
     assert_eq!(hazard_summary(&appends), "");
-    let days = [1, 2].map(|day| linked(&format!("s3://lake t/day={day}"), "hive://meta t"));
-    assert_eq!(hazard_summary(&writers(days.clone())), "");
-    assert_eq!(hazard_summary(&writers([table(), dataset("s3a://lake/warehouse wh.t")])), WRITERS);
-    let mut events = writers(["s3://lake t/day=1", "s3://lake t"].map(dataset)).to_vec();
+    let days = [1, 2].map(|day| dataset_with_symlink(&format!("s3://lake t/day={day}"), "hive://meta t"));
+    assert_eq!(hazard_summary(&overlapping_writers(days.clone())), "");
+    assert_eq!(
+        hazard_summary(&overlapping_writers([table(), dataset("s3a://lake/warehouse wh.t")])),
+        WRITERS
+    );
+    let mut events = overlapping_writers(["s3://lake t/day=1", "s3://lake t"].map(dataset)).to_vec();
     events.push(event(9, "COMPLETE", "reader").with("inputs", json!(days)));
     assert_eq!(hazard_summary(&events), WRITERS, "a linked read changes nothing");
-    let mut events = writers(["s3://lake t/day=1", "s3://lake t/day=2"].map(dataset));
+    let mut events = overlapping_writers(["s3://lake t/day=1", "s3://lake t/day=2"].map(dataset));
     events[2]["outputs"] = json!([dataset("s3://lake t")]);
     assert_eq!(hazard_summary(&events), WRITERS);
 }
 
 #[test]
-fn rules_2_keep_their_names() {
+fn data_set_names_are_unchanged_under_rules_2() {
     for (spelling, expected) in [
         (["PostgreSQL://me:secret@DB", "\"wh\".t/"], "wh.t (postgres://db:5432)"),
         (["s3a://lake/wh/", "/t/day=1"], "/t/day=1 (s3://lake/wh)"),
         (["sqlserver://db", "[t]"], "[t] (sqlserver://db)"),
         (["bigquery", "`p:d.t`"], "p:d.t (bigquery)"),
     ] {
-        assert_eq!(canonical(spelling[0], spelling[1], Version::Two).dataset.to_string(), expected);
+        assert_eq!(canonicalize_name(spelling[0], spelling[1], Version::Two).dataset.to_string(), expected);
     }
 }
 
@@ -132,11 +146,11 @@ fn all_four_kinds_of_subset_distinguish_rows() {
     ] {
         let outputs =
             pair.clone().map(|it| dataset("s3://lake t").with("outputFacets.subset.outputCondition", it));
-        assert_eq!(hazard_summary(&writers(outputs)), expected, "{pair:?}");
+        assert_eq!(hazard_summary(&overlapping_writers(outputs)), expected, "{pair:?}");
     }
 }
 
-fn racing(measured: &LineageMeasurement) -> Vec<String> {
+fn datasets_with_races(measured: &LineageMeasurement) -> Vec<String> {
     let races = measured.gauges.iter().filter(|it| it.name == "lineage.writers_at_once" && it.value == 2);
     races.map(|Gauge { attributes, .. }| format!("{} {}", attributes[1].1, attributes[0].1)).collect()
 }
@@ -144,12 +158,13 @@ fn racing(measured: &LineageMeasurement) -> Vec<String> {
 #[test]
 fn a_policy_sees_a_race_under_every_name_long_after_the_run_that_linked_them() {
     let (mut tracker, table) = (Tracker::default(), "hive://meta:9083 wh.t");
-    let read = event(1, "COMPLETE", "spark").with("inputs", json!([linked("s3://lake wh/t", table)]));
+    let read =
+        event(1, "COMPLETE", "spark").with("inputs", json!([dataset_with_symlink("s3://lake wh/t", table)]));
     tracker.advance(decode_events(&[read]), at(10));
     tracker.advance(Vec::new(), at(20_000));
     let writes = |run| event(20_001, "START", run).with("outputs", json!([dataset(table)]));
     let mut measured = tracker.advance(decode_events(&[writes("a"), writes("b")]), at(20_010));
-    assert_eq!(racing(&measured), [table, "s3://lake wh/t"]);
+    assert_eq!(datasets_with_races(&measured), [table, "s3://lake wh/t"]);
     let wanted = [
         (None, Some("WH.T")),
         (None, Some("wh.t")),
@@ -160,12 +175,13 @@ fn a_policy_sees_a_race_under_every_name_long_after_the_run_that_linked_them() {
         decode_events(&[event(20_011, "COMPLETE", "a"), event(20_011, "COMPLETE", "b")]),
         at(20_020),
     );
-    let read = event(20_021, "COMPLETE", "later").with("inputs", json!([linked("gs://lake t", table)]));
+    let read = event(20_021, "COMPLETE", "later")
+        .with("inputs", json!([dataset_with_symlink("gs://lake t", table)]));
     assert_eq!(
-        racing(&tracker.advance(decode_events(&[read]), at(20_030))),
+        datasets_with_races(&tracker.advance(decode_events(&[read]), at(20_030))),
         [""; 0],
         "a new name repeats no race"
     );
-    respell(&mut measured.gauges, &wanted.into());
-    assert_eq!(racing(&measured)[2..], ["hive://meta:9083 WH.T", "s3a://lake wh/t"]);
+    copy_gauges_to_spellings(&mut measured.gauges, &wanted.into());
+    assert_eq!(datasets_with_races(&measured)[2..], ["hive://meta:9083 WH.T", "s3a://lake wh/t"]);
 }

@@ -7,7 +7,7 @@ use super::{APPEND, Edit as _, READ, REBUILD, TAKE, analyze_events, end, event, 
 const WRITERS: &str = "observed two_writers";
 const LOST: &str = "observed lost_update";
 
-fn overlapping(a: &str, b: &str) -> [Value; 4] {
+fn overlapping_runs(a: &str, b: &str) -> [Value; 4] {
     [start(0, "a", a), start(1, "b", b), end(5, "a"), end(6, "b")]
 }
 
@@ -47,7 +47,7 @@ fn the_sql_determines_whether_an_overlap_is_harmful() {
     ];
     for (a, b, expected) in rows {
         assert_eq!(
-            [hazard_summary(&overlapping(a, b)), hazard_summary(&overlapping(b, a))],
+            [hazard_summary(&overlapping_runs(a, b)), hazard_summary(&overlapping_runs(b, a))],
             [*expected; 2],
             "{a:.99} beside {b:.99}"
         );
@@ -61,8 +61,8 @@ fn a_task_without_autocommit_is_one_transaction() {
     for (sql, autocommit, expected) in
         [(reload, true, WRITERS), (reload, false, ""), (REBUILD, false, WRITERS)]
     {
-        let events =
-            overlapping(sql, sql).map(|event| event.with("run.facets.airflow.task.autocommit", autocommit));
+        let events = overlapping_runs(sql, sql)
+            .map(|event| event.with("run.facets.airflow.task.autocommit", autocommit));
         assert_eq!(hazard_summary(&events), expected);
     }
 }
@@ -72,7 +72,7 @@ fn a_staging_table_of_the_same_name_is_another_table() {
     let staging = json!([{"namespace": "postgres://db:5432", "name": "shop.staging.t"}]);
     let load = "INSERT INTO t SELECT * FROM staging.t";
     assert_eq!(
-        hazard_summary(&overlapping(load, load).map(|event| event.with("inputs", staging.clone()))),
+        hazard_summary(&overlapping_runs(load, load).map(|event| event.with("inputs", staging.clone()))),
         ""
     );
 }
@@ -97,7 +97,7 @@ fn replacements_race_unless_their_rows_are_certainly_disjoint() {
     ];
     for (a, b, expected) in rows {
         let [one, other] = [a, b].map(|rows| format!("DELETE FROM t WHERE {rows}; {APPEND}"));
-        assert_eq!(hazard_summary(&overlapping(&one, &other)), expected, "{a} beside {b}");
+        assert_eq!(hazard_summary(&overlapping_runs(&one, &other)), expected, "{a} beside {b}");
     }
     let partition = |event: Value, day| {
         event.with(
@@ -106,14 +106,14 @@ fn replacements_race_unless_their_rows_are_certainly_disjoint() {
         )
     };
     for (day, expected) in [("tue", ""), ("mon", WRITERS)] {
-        let [a, b, a_end, b_end] = overlapping("", "");
+        let [a, b, a_end, b_end] = overlapping_runs("", "");
         assert_eq!(hazard_summary(&[partition(a, "mon"), partition(b, day), a_end, b_end]), expected);
     }
 }
 
 #[test]
 fn a_hazard_notes_unparsable_sql_and_never_quotes_it() {
-    let examined = analyze_events(&overlapping("FROBNICATE 'Ada Private'", ""));
+    let examined = analyze_events(&overlapping_runs("FROBNICATE 'Ada Private'", ""));
     let notes = [
         "A has SQL that cannot be parsed, so this race may be harmless",
         "B reports no SQL, so this race may be harmless",
@@ -124,7 +124,7 @@ fn a_hazard_notes_unparsable_sql_and_never_quotes_it() {
 
 #[test]
 fn runs_ordered_by_the_task_graph_never_race() {
-    let [a, b, a_end, b_end] = overlapping(REBUILD, REBUILD);
+    let [a, b, a_end, b_end] = overlapping_runs(REBUILD, REBUILD);
     let (a, b) = (a.task("w", "a", "[]"), || b.clone());
     let after = |dependency| b().with("run.facets.jobDependencies.upstream", json!([dependency]));
     let rows = [

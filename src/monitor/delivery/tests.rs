@@ -24,7 +24,7 @@ fn send_point(carried: &mut TestRelayedSources, sender: &'static str, second: u6
     let (start, time, measure) = (UnixNanos::ZERO, UnixNanos::new(5), SampleValue::Level(Quantity::ONE));
     let mut batch = Batch::default();
     batch.push(&key, MetricSample { kind: MetricKind::Gauge, start, time, measure });
-    carried.note(&batch, &sender, at(second));
+    carried.record_batch(&batch, &sender, at(second));
 }
 
 /// Returns the confirmed period of each named source, in seconds before now. An empty name represents all
@@ -78,11 +78,11 @@ fn a_lost_request_restarts_the_period_of_each_source_it_may_have_contained() {
     let names = ["quiet", "loud"];
     names.into_iter().for_each(|name| send_point(&mut carried, name, 101));
     let senders = names.map(|name| (name, 6, 0));
-    carried.miss(Some(&"loud"), at(108));
+    carried.record_loss_for_sender(Some(&"loud"), at(108));
     assert_eq!(confirmed(&mut delivery, &mut carried, (110, 5), senders, names), [(10, 0), (2, 0)]);
-    carried.miss(None, at(111));
+    carried.record_loss_for_sender(None, at(111));
     assert_eq!(confirmed(&mut delivery, &mut carried, (112, 5), senders, names), [(1, 0), (1, 0)]);
-    carried.miss_sources(&SourceId::new("quiet").into_iter().collect(), None, at(114));
+    carried.record_loss_for_sources(&SourceId::new("quiet").into_iter().collect(), None, at(114));
     assert_eq!(confirmed(&mut delivery, &mut carried, (115, 5), senders, names), [(1, 0), (4, 0)]);
 }
 
@@ -101,7 +101,7 @@ fn bodies_queued_before_a_restart_delay_confirmation_of_unlisted_sources() {
 fn a_relay_confirms_only_as_far_as_it_has_read_its_topic() {
     let (mut delivery, mut carried) = (TestDeliveryTracker::new(at(0)), TestRelayedSources::default());
     for (read, now, behind_ms) in [(4, 5, 1_000), (4, 60, 56_000), (61, 61, 0)] {
-        carried.topic_read_until(at(read));
+        carried.record_topic_position(at(read));
         delivery.note_topic(&carried);
         assert_eq!(
             delivery.heartbeat("a", at(now), 0, Vec::new(), &mut carried).delivered.until_ms,

@@ -79,7 +79,7 @@ pub struct EndpointCounters {
 impl EndpointCounters {
     /// Returns the number of requests whose points were accepted, fully or in part.
     #[must_use]
-    pub fn taken(&self) -> u64 {
+    pub fn accepted_requests(&self) -> u64 {
         self.accepted.load(Relaxed)
     }
 
@@ -162,10 +162,10 @@ fn build_router(endpoint: IngestEndpoint) -> Router {
 /// are already queued.
 async fn handle_heartbeat(State(endpoint): State<IngestEndpoint>, by: Extensions, body: Body) -> Response {
     let refused = |status, why: &str| refusal(Some(BodyFormat::Samples), status, why);
-    let (body, _capacity) = match reading::read(body, Some(&endpoint.body_memory.of(by.get()))).await {
+    let (body, _capacity) = match reading::read(body, Some(&endpoint.body_memory.quota_for(by.get()))).await {
         Ok(read) => read,
         Err(unread) => {
-            let (status, why) = answer_to(&unread);
+            let (status, why) = read_error_response(&unread);
             return refused(status, &why);
         }
     };
@@ -230,11 +230,11 @@ async fn drop_traces_or_logs(
     body: Body,
 ) -> Response {
     endpoint.counters.dropped.fetch_add(1, Relaxed);
-    answer_dropped(&headers, body).await
+    drain_and_acknowledge(&headers, body).await
 }
 
 /// Drains a trace or log request and responds. Read errors are ignored, because the body is dropped anyway.
-pub async fn answer_dropped(headers: &HeaderMap, body: Body) -> Response {
+pub async fn drain_and_acknowledge(headers: &HeaderMap, body: Body) -> Response {
     reading::drain(body).await;
     match IngestProtocol::Otlp.form(content_type(headers)) {
         Ok(form) => success(form, &IngestProgress::Queued(IngestOutcome::default())),
@@ -243,7 +243,7 @@ pub async fn answer_dropped(headers: &HeaderMap, body: Body) -> Response {
 }
 
 /// Returns the HTTP status and error message for a body that could not be read.
-pub fn answer_to(unread: &BodyReadError) -> (StatusCode, String) {
+pub fn read_error_response(unread: &BodyReadError) -> (StatusCode, String) {
     match unread {
         BodyReadError::TooLarge => {
             let error = DecodeError::TooLarge { most: MAX_BODY_BYTES, decompressed: false };
@@ -267,7 +267,7 @@ impl AllowedSources {
     #[doc(hidden)]
     pub fn check(extensions: &Extensions, batch: &Batch) -> Result<(), (StatusCode, String)> {
         let Some(Self(sources)) = extensions.get() else { return Ok(()) };
-        let Some(other) = batch.other_source(sources) else { return Ok(()) };
+        let Some(other) = batch.first_source_not_in(sources) else { return Ok(()) };
         let known: Vec<&str> = sources.iter().map(SourceId::as_str).collect();
         let why = format!(
             "the request is rejected: it has points from source {other}, but its token only permits {}",
@@ -311,7 +311,7 @@ impl IngestEndpoint {
         let form = protocol.form(content_type(headers));
         let refused = |status, why| IngestResponse::Refused { form: form.clone().ok(), status, why };
         let tenant = by.get();
-        let read = reading::read(body, Some(&self.body_memory.of(tenant))).await;
+        let read = reading::read(body, Some(&self.body_memory.quota_for(tenant))).await;
         let form = match &form {
             Ok(form) => *form,
             Err(error) => return refused(status_of(error), error.to_string()),
@@ -324,7 +324,7 @@ impl IngestEndpoint {
                 return self.reject_overloaded(form, client, tenant);
             }
             Err(unread @ (BodyReadError::TooLarge | BodyReadError::Broken(_) | BodyReadError::TooSlow)) => {
-                let (status, why) = answer_to(&unread);
+                let (status, why) = read_error_response(&unread);
                 return refused(status, why);
             }
         };
@@ -474,7 +474,7 @@ impl IntoResponse for IngestResponse {
     fn into_response(self) -> Response {
         match self {
             Self::Accepted(form, reported) => success(form, &reported),
-            Self::Events(outcome) => response::events(&outcome, None),
+            Self::Events(outcome) => response::events_response(&outcome, None),
             Self::Refused { form, status, why } => refusal(form, status, &why),
             Self::Overloaded(form) => overloaded(form),
         }
@@ -490,6 +490,15 @@ pub fn content_type(headers: &HeaderMap) -> Option<&str> {
 /// as unsupported.
 pub fn content_encoding(headers: &HeaderMap) -> Option<&str> {
     headers.get(header::CONTENT_ENCODING).map(|value| value.to_str().unwrap_or("?"))
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl EndpointCounters {
+    #[must_use]
+    pub fn taken(&self) -> u64 {
+        self.accepted_requests()
+    }
 }
 
 #[cfg(test)]

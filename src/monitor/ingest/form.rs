@@ -105,7 +105,7 @@ impl BodyFormat {
     ) -> Result<Batch, DecodeError> {
         let batch = self.decode_with_context(&DecodeContext::default(), body, content_encoding, most)?;
         match &batch.invalid_event {
-            Some(why) => Err(lineage::malformed(why)),
+            Some(why) => Err(lineage::malformed_body_error(why)),
             None => Ok(batch),
         }
     }

@@ -26,7 +26,7 @@ use quorate_documents::{
 };
 use quorate_lineage::{
     BadEvent, EventInbox, EventTimeError, Flaws, Gauge, LAG, LineageEvent, LossSummary, Rejection,
-    RejectionCause, Tracker, UNKNOWN_METRIC, Version, respell,
+    RejectionCause, Tracker, UNKNOWN_METRIC, Version, copy_gauges_to_spellings,
 };
 use quorate_monitor::{
     Batch, IngestOutcome, LINEAGE_SOURCE, MetricKind, MetricSample, Monitor, RefusalReason, SampleValue,
@@ -58,7 +58,8 @@ pub(crate) fn decode(
     rules: Rules,
 ) -> Result<Batch, DecodeError> {
     let plain = decompress(body, Encoding::of_header(content_encoding)?, most)?;
-    let events = quorate_lineage::decode_by(&plain, version(rules)).map_err(|error| malformed(&error))?;
+    let events =
+        quorate_lineage::decode_by(&plain, version(rules)).map_err(|error| malformed_body_error(&error))?;
     let mut batch = Batch::default();
     if let [Err(rejection)] = &events[..] {
         batch.invalid_event = Some(rejection.cause.to_string());
@@ -96,7 +97,7 @@ pub fn explain_unreadable(why: &mut String) {
     *why = format!("{why}; {losses}");
 }
 
-pub(crate) fn malformed(why: &impl ToString) -> DecodeError {
+pub(crate) fn malformed_body_error(why: &impl ToString) -> DecodeError {
     DecodeError::Malformed { expected: "an OpenLineage event or a list of them", why: why.to_string() }
 }
 
@@ -117,7 +118,7 @@ impl EventsOutcome {
     pub fn as_decoded(batch: &Batch) -> Self {
         let mut losses = LossSummary::default();
         batch.events.iter().filter(|event| event.is_placeholder()).for_each(|event| losses.add(event));
-        let invalid = batch.invalid_event.as_ref().map(malformed);
+        let invalid = batch.invalid_event.as_ref().map(malformed_body_error);
         Self { ingested: IngestOutcome::as_decoded(batch), invalid, losses }
     }
 }
@@ -180,7 +181,7 @@ impl Lineage {
         analysis.tracker.restore_history(history);
         arrivals.inbox.restore_seen(seen.unwrap_or_default());
         match saved {
-            SavePoint::Running => analysis.tracker.miss(now),
+            SavePoint::Running => analysis.tracker.record_missed_events(now),
             SavePoint::Stopped => arrivals.last_unavailable_at = Some(now),
         }
         Some(Self { arrivals: Arc::new(arrivals.into()), analysis: Arc::new(analysis.into()) })
@@ -212,7 +213,7 @@ impl Lineage {
     pub(crate) fn use_rules(&self, rules: Rules) {
         let tracker = &mut lock(&self.analysis).tracker;
         tracker.use_rules(version(rules));
-        lock(&self.arrivals).inbox.follow(tracker);
+        lock(&self.arrivals).inbox.sync_with_tracker(tracker);
     }
 
     /// Moves a batch's events to the inbox, and counts rejected events in the batch. Returns `None` if the
@@ -225,7 +226,7 @@ impl Lineage {
     ) -> Option<EventsOutcome> {
         let EventsOutcome { ingested, invalid, mut losses } = EventsOutcome::as_decoded(batch);
         let inbox = &mut lock(&self.arrivals).inbox;
-        let mut accepted = inbox.has_room(&batch.events).then_some(ingested.accepted)?;
+        let mut accepted = inbox.has_capacity_for(&batch.events).then_some(ingested.accepted)?;
         // Add the newest events first, because a run's on-time end event accounts for its older events.
         batch.events.sort_by_key(|event| Reverse(event.at()));
         for event in std::mem::take(&mut batch.events) {
@@ -259,7 +260,12 @@ impl Lineage {
 
     /// Adds the lineage gauges to a window that is about to close. Returns whether they may be incomplete
     /// because events were missed.
-    pub(crate) fn feed(&self, monitor: &mut Monitor, window: WindowIndex, origins: &SharedOrigins) -> bool {
+    pub(crate) fn add_gauges_to_window(
+        &self,
+        monitor: &mut Monitor,
+        window: WindowIndex,
+        origins: &SharedOrigins,
+    ) -> bool {
         if window < monitor.oldest_open() {
             return false;
         }
@@ -269,7 +275,7 @@ impl Lineage {
         let events = arrivals.inbox.take_before(close.minus(LAG));
         let is_behind = analysis.note_losses(
             &mut arrivals.last_unavailable_at,
-            origins.with(|it| it.delivered(&source())),
+            origins.with(|it| it.confirmed_period(&source())),
             close,
         );
         drop(arrivals);
@@ -277,13 +283,13 @@ impl Lineage {
         if !analysis.tracker.has_events() {
             return false;
         }
-        lock(&self.arrivals).inbox.follow(&analysis.tracker);
+        lock(&self.arrivals).inbox.sync_with_tracker(&analysis.tracker);
         if let Some(selection) =
             monitor.selection(window).filter(|_| version(monitor.rules()) >= Version::Three)
         {
             let of_lineage =
                 selection.selectors().iter().filter(|selector| selector.name.starts_with("lineage."));
-            respell(
+            copy_gauges_to_spellings(
                 &mut measured.gauges,
                 &of_lineage
                     .map(|it| (text_attribute(it, "namespace"), text_attribute(it, "dataset")))
@@ -298,7 +304,7 @@ impl Lineage {
             let keeps_races = !is_behind && version(monitor.rules()) >= Version::Three;
             measured.gauges.retain(|gauge| keeps_races && is_race(gauge));
             for gauge in &measured.gauges {
-                monitor.note_lower_bound(series(gauge.name, gauge.attributes.clone()));
+                monitor.note_lower_bound(gauge_series_key(gauge.name, gauge.attributes.clone()));
             }
         }
         for hazard in &measured.witnesses {
@@ -311,8 +317,8 @@ impl Lineage {
             value: is_partial.into(),
         });
         analysis.mark_unknown(&measured.gauges, monitor);
-        monitor.keep_share(&source());
-        monitor.ingest(&points(measured.gauges, start), close);
+        monitor.reserve_partition(&source());
+        monitor.ingest(&gauges_to_batch(measured.gauges, start), close);
         is_partial
     }
 }
@@ -328,13 +334,13 @@ impl Analysis {
         let Some((since, until)) = delivered else {
             // After a restart, relays have `LAG` to send their first heartbeat.
             if let Some(at) = turned_away_at.take_if(|at| at.plus(LAG) < close) {
-                self.tracker.miss(at);
+                self.tracker.record_missed_events(at);
             }
             return turned_away_at.is_some();
         };
         *turned_away_at = None;
         if self.delivered_until.is_some_and(|before| before < since) {
-            self.tracker.miss(since);
+            self.tracker.record_missed_events(since);
         }
         self.delivered_until = Some(until.max(since));
         until < close
@@ -346,7 +352,7 @@ impl Analysis {
         let flags = gauges.iter().filter(|gauge| gauge.name == UNKNOWN_METRIC && gauge.value > 0);
         let unknown: BTreeSet<_> = flags.map(|gauge| gauge.attributes.clone()).collect();
         for gauge in gauges.iter().filter(|it| unknown.contains(&it.attributes)) {
-            monitor.note_lower_bound(series(gauge.name, gauge.attributes.clone()));
+            monitor.note_lower_bound(gauge_series_key(gauge.name, gauge.attributes.clone()));
         }
         if let Some(first) = unknown.difference(&self.unknown).next() {
             let example = Vec::from_iter(first.iter().map(|(key, value)| format!("{key}={value}"))).join(" ");
@@ -386,16 +392,16 @@ fn is_race(gauge: &Gauge) -> bool {
         && gauge.attributes.iter().any(|(key, _)| *key == "dataset")
 }
 
-fn series(name: &str, attributes: GaugeAttributes) -> SeriesKey {
+fn gauge_series_key(name: &str, attributes: GaugeAttributes) -> SeriesKey {
     let attributes =
         attributes.into_iter().map(|(key, value)| (key.to_owned(), AttributeValue::Text(value))).collect();
     SeriesKey { source: source(), name: name.to_owned(), attributes, resource: Attributes::default() }
 }
 
-fn points(gauges: Vec<Gauge>, at: UnixMillis) -> Batch {
+fn gauges_to_batch(gauges: Vec<Gauge>, at: UnixMillis) -> Batch {
     let mut batch = Batch::default();
     for Gauge { name, attributes, value } in gauges {
-        let series = series(name, attributes);
+        let series = gauge_series_key(name, attributes);
         let measure = SampleValue::Level(Quantity::from_i64(value.try_into().unwrap_or(i64::MAX)));
         let (start, time) = (UnixNanos::ZERO, UnixNanos::from_millis(at));
         batch.push(&series, MetricSample { kind: MetricKind::Gauge, start, time, measure });

@@ -49,7 +49,7 @@ impl SharedOrigins {
                 path = %path.display(), %error, "cannot read the saved list of relays and clients that send each source; it will be \
                      rebuilt from incoming requests"
             );
-            Origins::damaged()
+            Origins::after_corruption()
         });
         Self(Arc::new((Mutex::new(origins), Notify::new())))
     }
@@ -90,8 +90,14 @@ impl SharedOrigins {
     /// Returns the sources that an unreadable request may contain. These are the sources that its token
     /// lists. If there is no such list, they are the sources that its client sent earlier.
     #[must_use]
-    pub fn suspects(&self, client: &RequestOrigin, tenant: Option<&AllowedSources>) -> BTreeSet<SourceId> {
-        self.with(|origins| origins.suspects(client, tenant.map(|AllowedSources(sources)| &**sources)))
+    pub fn possible_sources(
+        &self,
+        client: &RequestOrigin,
+        tenant: Option<&AllowedSources>,
+    ) -> BTreeSet<SourceId> {
+        self.with(|origins| {
+            origins.possible_sources(client, tenant.map(|AllowedSources(sources)| &**sources))
+        })
     }
 }
 

@@ -36,7 +36,7 @@ impl PermitPool {
     }
 
     /// Returns a handle for acquiring permits within one tenant's quota.
-    pub fn of(&self, client: Option<&AllowedSources>) -> TenantQuota {
+    pub fn quota_for(&self, client: Option<&AllowedSources>) -> TenantQuota {
         let mut clients = self.tenants.lock().unwrap_or_else(PoisonError::into_inner);
         if clients.len() >= TENANT_EVICTION_THRESHOLD {
             clients.retain(|_, own| own.available_permits() < self.per_tenant || Arc::strong_count(own) > 1);
@@ -59,11 +59,11 @@ pub struct TenantQuota {
 }
 
 impl TenantQuota {
-    /// Acquires `indices` permits. Returns `None` if the tenant's quota or the pool has too few left.
-    pub(crate) fn try_acquire(&self, indices: usize) -> Option<QuotaPermit> {
-        let indices = u32::try_from(indices).ok()?;
-        let own = Arc::clone(&self.own).try_acquire_many_owned(indices).ok()?;
-        let all = Arc::clone(&self.all).try_acquire_many_owned(indices).ok()?;
+    /// Acquires `count` permits. Returns `None` if the tenant's quota or the pool has too few left.
+    pub(crate) fn try_acquire(&self, count: usize) -> Option<QuotaPermit> {
+        let count = u32::try_from(count).ok()?;
+        let own = Arc::clone(&self.own).try_acquire_many_owned(count).ok()?;
+        let all = Arc::clone(&self.all).try_acquire_many_owned(count).ok()?;
         Some(QuotaPermit { own, all })
     }
 }
@@ -88,6 +88,14 @@ impl QuotaPermit {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl PermitPool {
+    pub fn of(&self, client: Option<&AllowedSources>) -> TenantQuota {
+        self.quota_for(client)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -101,34 +109,37 @@ mod tests {
 
     #[test]
     fn a_tenant_holds_at_most_half_the_permits_and_releases_them_on_drop() {
-        let indices = PermitPool::new(4);
+        let pool = PermitPool::new(4);
         let loud = tenant("loud");
-        let held: Vec<_> = (0..4).map(|_| indices.of(Some(&loud)).try_acquire(1)).collect();
+        let held: Vec<_> = (0..4).map(|_| pool.quota_for(Some(&loud)).try_acquire(1)).collect();
         assert!(held.iter().all(Option::is_some));
-        assert!(indices.of(Some(&loud)).try_acquire(1).is_none());
+        assert!(pool.quota_for(Some(&loud)).try_acquire(1).is_none());
         assert!(
-            indices.of(Some(&tenant("quiet"))).try_acquire(3).is_some(),
+            pool.quota_for(Some(&tenant("quiet"))).try_acquire(3).is_some(),
             "another tenant has a separate quota"
         );
-        assert!(indices.of(None).try_acquire(4).is_some(), "clients without a token have a separate quota");
-        assert_eq!(indices.in_use(), 4);
+        assert!(
+            pool.quota_for(None).try_acquire(4).is_some(),
+            "clients without a token have a separate quota"
+        );
+        assert_eq!(pool.in_use(), 4);
         drop(held);
-        assert!(indices.of(Some(&loud)).try_acquire(4).is_some());
+        assert!(pool.quota_for(Some(&loud)).try_acquire(4).is_some());
     }
 
     #[test]
     fn idle_tenants_are_evicted() {
-        let indices = PermitPool::new(1);
-        let held = indices.of(Some(&tenant("stays"))).try_acquire(1);
+        let pool = PermitPool::new(1);
+        let held = pool.quota_for(Some(&tenant("stays"))).try_acquire(1);
         for n in 0..1_000 {
-            indices.of(Some(&tenant(&format!("s{n}")))).try_acquire(1);
+            pool.quota_for(Some(&tenant(&format!("s{n}")))).try_acquire(1);
         }
         assert!(
-            indices.tenants.lock().expect("the lock is not poisoned").len()
+            pool.tenants.lock().expect("the lock is not poisoned").len()
                 <= super::TENANT_EVICTION_THRESHOLD + 1
         );
         assert!(
-            indices.of(Some(&tenant("stays"))).try_acquire(1).is_none(),
+            pool.quota_for(Some(&tenant("stays"))).try_acquire(1).is_none(),
             "a tenant that holds permits is not evicted"
         );
         drop(held);

@@ -131,21 +131,21 @@ impl PlainSampleKind {
 impl SampleBatch {
     fn read<'a>(&'a self, into: &mut Assembler<'a>) {
         into.begin_attributes();
-        into.attribute(SERVICE_NAME, &DecodedAttribute::Text(self.source.as_str()));
+        into.add_attribute(SERVICE_NAME, &DecodedAttribute::Text(self.source.as_str()));
         into.end_resource();
         for Object(sample) in &self.samples.0 {
-            into.metric(&sample.name);
+            into.begin_metric(&sample.name);
             into.begin_attributes();
             if sample.attributes.has_duplicate {
                 into.mark_invalid_attribute();
             }
             for (name, value) in &sample.attributes.entries {
-                into.attribute(name, &value.read());
+                into.add_attribute(name, &value.read());
             }
             let nanos = |whole: &JsonTimestamp| whole.0.saturating_mul(NANOS_PER_MILLI);
             let start = sample.start_ms.as_ref().map_or(0, nanos);
             let head = PointHeader { start, time: nanos(&sample.at_ms), flags: 0 };
-            into.number(sample.kind.shape(), head, Some(sample.value.0));
+            into.add_number(sample.kind.shape(), head, Some(sample.value.0));
         }
     }
 }

@@ -54,7 +54,7 @@ const COUNTER_SUFFIXES: [&str; 4] = ["_total", "_count", "_sum", "_bucket"];
 const TYPE_LABEL: &str = "__type__";
 
 /// The bits of Prometheus' staleness marker, a NaN that marks the end of a series.
-const STALE: u64 = 0x7ff0_0000_0000_0002;
+const STALE_MARKER_BITS: u64 = 0x7ff0_0000_0000_0002;
 
 const MEDIA_TYPE: &str = "application/x-protobuf";
 /// The version 1 message name, which newer clients send in the `proto` parameter of `Content-Type`.
@@ -116,7 +116,7 @@ pub(crate) fn decode(
         declared_types: BTreeMap::new(),
         labels: SeriesLabels::default(),
     };
-    let read = reader.request(PositionedMessage { fields: FieldReader(&plain), end: plain.len() });
+    let read = reader.read_request(PositionedMessage { fields: FieldReader(&plain), end: plain.len() });
     read.map_err(|error| DecodeError::Malformed { expected: EXPECTED, why: error.to_string() })?;
     Ok(assembler.finish())
 }
@@ -162,7 +162,7 @@ impl<'a> PositionedMessage<'a> {
 
     /// Returns the message embedded in `field`, which must be the field just read. `byte` is the field's
     /// offset, for errors.
-    fn inner(&self, field: Field<'a>, byte: usize) -> Result<Self, RemoteWriteError> {
+    fn embedded_message(&self, field: Field<'a>, byte: usize) -> Result<Self, RemoteWriteError> {
         let fields = field.message().map_err(|error| error_at(byte, error))?;
         Ok(Self { fields, end: self.offset() })
     }
@@ -184,9 +184,9 @@ struct WriteRequestReader<'r, 'a> {
 }
 
 impl<'a> WriteRequestReader<'_, 'a> {
-    fn request(&mut self, mut message: PositionedMessage<'a>) -> Result<(), RemoteWriteError> {
+    fn read_request(&mut self, mut message: PositionedMessage<'a>) -> Result<(), RemoteWriteError> {
         if self.context.rules.reads_prometheus_metadata() {
-            for_each_message(message, 3, |metadata, byte| self.metadata(metadata, byte))?;
+            for_each_message(message, 3, |metadata, byte| self.read_metadata(metadata, byte))?;
         }
         let (mut series, mut is_one) = (0, message.fields.0.is_empty());
         loop {
@@ -197,14 +197,18 @@ impl<'a> WriteRequestReader<'_, 'a> {
             is_one |= matches!(field.number, 1 | 3);
             if field.number == 1 {
                 series += 1;
-                let read = message.inner(field, byte).and_then(|inner| self.series(inner));
+                let read = message.embedded_message(field, byte).and_then(|inner| self.read_series(inner));
                 read.map_err(|error| RemoteWriteError { series: Some(series), ..error })?;
             }
         }
     }
 
     /// Reads one metadata entry and records the declared metric type (REMOTE-5).
-    fn metadata(&mut self, mut metadata: PositionedMessage<'a>, byte: usize) -> Result<(), RemoteWriteError> {
+    fn read_metadata(
+        &mut self,
+        mut metadata: PositionedMessage<'a>,
+        byte: usize,
+    ) -> Result<(), RemoteWriteError> {
         const COUNTER: u64 = 1;
         const GAUGE: u64 = 2;
         let (mut kind, mut name) = (0, "");
@@ -217,24 +221,24 @@ impl<'a> WriteRequestReader<'_, 'a> {
         }
         if matches!(kind, COUNTER | GAUGE) {
             self.declared_types.insert(name, kind == COUNTER);
-            self.into.metric_type(name, kind == COUNTER);
+            self.into.record_metric_type(name, kind == COUNTER);
         }
         Ok(())
     }
 
-    fn series(&mut self, message: PositionedMessage<'a>) -> Result<(), RemoteWriteError> {
+    fn read_series(&mut self, message: PositionedMessage<'a>) -> Result<(), RemoteWriteError> {
         // Read the labels first, because they may appear after the samples.
         let rest = self.labels.read(message, self.context.rules)?;
         let SeriesLabels { name, job, has_invalid_label, .. } = self.labels;
         if self.source != Some(job) {
             self.into.begin_attributes();
             if let Some(job) = job {
-                self.into.attribute(SERVICE_NAME, &DecodedAttribute::Text(job));
+                self.into.add_attribute(SERVICE_NAME, &DecodedAttribute::Text(job));
             }
             self.into.end_resource();
             self.source = Some(job);
         }
-        self.into.metric(name);
+        self.into.begin_metric(name);
         self.into.begin_attributes();
         if has_invalid_label {
             self.into.mark_invalid_attribute();
@@ -244,14 +248,14 @@ impl<'a> WriteRequestReader<'_, 'a> {
             if *label == TYPE_LABEL {
                 type_label = Some(*value);
             }
-            self.into.attribute(label, &DecodedAttribute::Text(value));
+            self.into.add_attribute(label, &DecodedAttribute::Text(value));
         }
         let shape = if self.is_counter(job, name, type_label) {
             MetricShape { kind: MetricKind::RisingSum, temporality: Some(Temporality::Restarting) }
         } else {
             MetricShape::GAUGE
         };
-        for_each_message(rest, 2, |sample, byte| self.sample(shape, sample, byte))?;
+        for_each_message(rest, 2, |sample, byte| self.read_sample(shape, sample, byte))?;
         for_each_message(rest, 4, |_, _| {
             self.into.refuse(RefusalReason::UnknownKind, 1); // REMOTE-5
             Ok(())
@@ -273,7 +277,7 @@ impl<'a> WriteRequestReader<'_, 'a> {
         }
     }
 
-    fn sample(
+    fn read_sample(
         &mut self,
         shape: MetricShape,
         mut sample: PositionedMessage<'a>,
@@ -287,10 +291,10 @@ impl<'a> WriteRequestReader<'_, 'a> {
                 _ => {}
             }
         }
-        let flags = if value.to_bits() == STALE { NO_RECORDED_VALUE } else { 0 }; // REMOTE-4
+        let flags = if value.to_bits() == STALE_MARKER_BITS { NO_RECORDED_VALUE } else { 0 }; // REMOTE-4
         // A time before 1970 is treated as missing.
         let time = u64::try_from(time_ms).unwrap_or(0).saturating_mul(NANOS_PER_MILLI);
-        self.into.number(shape, PointHeader { start: 0, time, flags }, Some(PointValue::Double(value)));
+        self.into.add_number(shape, PointHeader { start: 0, time, flags }, Some(PointValue::Double(value)));
         Ok(())
     }
 }
@@ -310,7 +314,7 @@ fn for_each_message<'a>(
         let byte = message.offset();
         let Some(field) = message.next()? else { return Ok(()) };
         if field.number == number {
-            read(message.inner(field, byte)?, byte)?;
+            read(message.embedded_message(field, byte)?, byte)?;
         }
     }
 }

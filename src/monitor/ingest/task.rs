@@ -88,7 +88,7 @@ pub struct MonitorCounters {
 impl MonitorCounters {
     /// Creates counters with the given per-source counts, for tests.
     #[cfg(any(test, feature = "testing"))]
-    pub fn of(sources: IngestTally) -> Self {
+    pub fn from_tally(sources: IngestTally) -> Self {
         Self { sources: Mutex::new(sources), ..Self::default() }
     }
 
@@ -194,7 +194,7 @@ impl PendingClose {
     ///
     /// # Errors
     /// Returns [`CloseError`] if the window was already closed or the monitor has stopped.
-    pub async fn closed(&mut self) -> Result<WindowResult, CloseError> {
+    pub async fn wait_until_closed(&mut self) -> Result<WindowResult, CloseError> {
         Ok((&mut self.reply).await.map_err(|_| CloseError::Ended)??)
     }
 }
@@ -371,7 +371,7 @@ impl MonitorTask {
 
     fn close(&mut self, window: WindowIndex) -> Result<WindowResult, AlreadyClosed> {
         self.origins.with(|origins| self.monitor.note_relays(window, origins, (self.clock)()));
-        let is_partial = self.lineage.feed(&mut self.monitor, window, &self.origins);
+        let is_partial = self.lineage.add_gauges_to_window(&mut self.monitor, window, &self.origins);
         // Mark lineage as incomplete only if a policy names it, because the mark also affects every policy
         // that names no source.
         if is_partial && self.named_sources.borrow().contains(&lineage::source()) {
@@ -387,9 +387,9 @@ impl MonitorTask {
             let sources = self.named_sources.borrow_and_update().clone();
             for source in &sources {
                 self.reserve_quota(source);
-                self.origins.with(|origins| origins.expect(source));
+                self.origins.with(|origins| origins.register_named_source(source));
             }
-            self.monitor.name_sources(sources);
+            self.monitor.set_named_sources(sources);
         }
         if self.selection.has_changed().unwrap_or(false) {
             let selection = self.selection.borrow_and_update().clone();
@@ -398,7 +398,7 @@ impl MonitorTask {
     }
 
     fn reserve_quota(&mut self, source: &SourceId) {
-        if self.monitor.keep_share(source) {
+        if self.monitor.reserve_partition(source) {
             self.dropped.track_separately(source.clone());
         }
     }
@@ -407,7 +407,7 @@ impl MonitorTask {
         for ((source, loss), (from, to)) in self.dropped.take_unread() {
             self.monitor.note_undated_loss(&source, loss, from, to);
         }
-        let newest = self.monitor.newest_taken((self.clock)());
+        let newest = self.monitor.latest_accepted_timestamp((self.clock)());
         for (whose, (from, to)) in self.dropped.take() {
             // These timestamps are unvalidated. A client with a broken clock must not mark all future windows
             // as incomplete.
@@ -419,9 +419,9 @@ impl MonitorTask {
                 AffectedSources::AnySource => self.monitor.note_gap(from, to),
                 AffectedSources::Source(source) => {
                     self.reserve_quota(&source);
-                    self.monitor.note_gap_of(&source, from, to);
+                    self.monitor.note_source_gap(&source, from, to);
                 }
-                AffectedSources::UnreservedSources => self.monitor.note_gap_of_others(from, to),
+                AffectedSources::UnreservedSources => self.monitor.note_shared_partition_gap(from, to),
             }
         }
     }
@@ -462,7 +462,7 @@ impl SourceLogState {
             tracing::warn!(
                 target: LOG_TARGET,
                 source,
-                reasons = counts.refused_in_words(),
+                reasons = counts.describe_refused_points(),
                 "telemetry points were rejected; counts are totals since startup"
             );
         }
@@ -470,7 +470,7 @@ impl SourceLogState {
             tracing::warn!(
                 target: LOG_TARGET,
                 source,
-                cause = incomplete.cause.advice(),
+                cause = incomplete.cause.description_and_remedy(),
                 relay = incomplete.relay,
                 "samples may be missing, so no policy treats the source as silent"
             );
@@ -513,9 +513,10 @@ impl MonitorHandle {
         let named = client.is_none().then(|| self.sole_named_source(&batch)).flatten();
         let client = client.or(named.as_ref());
         let units = batch.memory_bytes().div_ceil(MEMORY_UNIT);
-        let held = (self.batches.of(client).try_acquire(1), self.memory.of(client).try_acquire(units));
-        let (index, memory, capacity) = match (held, self.messages.try_reserve()) {
-            ((Some(index), Some(memory)), Ok(capacity)) => (index, memory, capacity),
+        let held =
+            (self.batches.quota_for(client).try_acquire(1), self.memory.quota_for(client).try_acquire(units));
+        let (permit, memory, capacity) = match (held, self.messages.try_reserve()) {
+            ((Some(permit), Some(memory)), Ok(capacity)) => (permit, memory, capacity),
             (_, Err(mpsc::error::TrySendError::Closed(()))) => return Err(IngestError::Ended),
             (_, Ok(_) | Err(mpsc::error::TrySendError::Full(()))) => {
                 self.counters.overloaded.fetch_add(1, Relaxed);
@@ -527,7 +528,7 @@ impl MonitorHandle {
         capacity.send(MonitorRequest::Ingest {
             batch: Box::new(batch),
             client: client.cloned(),
-            held: [index, memory],
+            held: [permit, memory],
             reply,
         });
         Ok(answer)
@@ -538,7 +539,7 @@ impl MonitorHandle {
     /// # Errors
     /// Returns [`CloseError`] if the window was already closed or the monitor has stopped.
     pub async fn close(&self, window: WindowIndex) -> Result<WindowResult, CloseError> {
-        self.begin_close(window).await?.closed().await
+        self.begin_close(window).await?.wait_until_closed().await
     }
 
     /// Queues a request to close a window without waiting for the result, because summarizing a window can be
@@ -555,8 +556,8 @@ impl MonitorHandle {
 
     /// Sets the sources that the genesis and its policies name. Each gets a reserved quota and priority in
     /// reports. The change applies before any later request.
-    pub fn name_sources(&self, genesis: &Genesis) {
-        self.type_hints.send_replace(Arc::new(TypeHints::of(genesis)));
+    pub fn set_sources_from_genesis(&self, genesis: &Genesis) {
+        self.type_hints.send_replace(Arc::new(TypeHints::from_genesis(genesis)));
         self.set_named_sources(genesis.named_sources().into_iter().cloned().collect());
     }
 
@@ -577,7 +578,7 @@ impl MonitorHandle {
     fn sole_named_source(&self, batch: &Batch) -> Option<AllowedSources> {
         let source = self.named_sources.borrow().get(batch.points().next()?.source()).cloned()?;
         let alone = BTreeSet::from([source]);
-        batch.other_source(&alone).is_none().then(|| AllowedSources(Arc::new(alone)))
+        batch.first_source_not_in(&alone).is_none().then(|| AllowedSources(Arc::new(alone)))
     }
 
     /// Records that samples with times from `from` to `to` may have been missed. This applies to the sources
@@ -613,7 +614,7 @@ impl MonitorHandle {
         self.origins.with(|origins| {
             let record = if tenant.is_some() { Origins::record_route } else { Origins::record_request };
             batch
-                .source_runs()
+                .sources_without_repeats()
                 .for_each(|source| record(origins, client, source, named.contains(source), now));
         });
     }
@@ -627,7 +628,7 @@ impl MonitorHandle {
         from: UnixMillis,
     ) {
         if !client.is_relay() {
-            self.dropped.add_unread(self.origins.suspects(client, tenant), loss, from, self.now());
+            self.dropped.add_unread(self.origins.possible_sources(client, tenant), loss, from, self.now());
         }
     }
 
@@ -657,6 +658,31 @@ impl MonitorHandle {
     #[must_use]
     pub const fn counters(&self) -> &Arc<MonitorCounters> {
         &self.counters
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl MonitorCounters {
+    #[cfg(any(test, feature = "testing"))]
+    pub fn of(sources: IngestTally) -> Self {
+        Self::from_tally(sources)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl PendingClose {
+    pub async fn closed(&mut self) -> Result<WindowResult, CloseError> {
+        self.wait_until_closed().await
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl MonitorHandle {
+    pub fn name_sources(&self, genesis: &Genesis) {
+        self.set_sources_from_genesis(genesis);
     }
 }
 

@@ -19,7 +19,7 @@ use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
 /// How long before a recording's first sample a cumulative stream may have started for its first value to
 /// count in full. A process that started this recently is assumed to have been started for the recording.
-pub const LEAD: Millis = Millis::from_secs(60);
+pub const MAX_START_LEAD_TIME: Millis = Millis::from_secs(60);
 
 /// The totals of all requests in a recording.
 #[derive(Clone, Debug)]
@@ -51,7 +51,7 @@ pub fn totals(requests: &[RecordedRequest]) -> RecordingTotals {
         }
     }
     let times = batches.iter().flat_map(Batch::points).map(|point| point.sample.time.to_millis());
-    let started_at = times.min().unwrap_or_default().minus(LEAD);
+    let started_at = times.min().unwrap_or_default().minus(MAX_START_LEAD_TIME);
     let (mut monitor, mut rising) = (endless_monitor(started_at), endless_monitor(started_at));
     let (mut accepted, mut rejected) = (0, RefusalCounts::new());
     for batch in &batches {
@@ -62,12 +62,12 @@ pub fn totals(requests: &[RecordedRequest]) -> RecordingTotals {
         }
         rising.ingest(&sums_as_counters(batch), UnixMillis::ZERO);
     }
-    let rises = sum_up(&mut rising).into_iter().filter_map(|((key, _), summary)| match summary {
+    let rises = close_only_window(&mut rising).into_iter().filter_map(|((key, _), summary)| match summary {
         SeriesSummary::Increase { increase, .. } => Some((key, increase)),
         SeriesSummary::Level { .. } | SeriesSummary::Distribution { .. } | SeriesSummary::Awaited(_) => None,
     });
     let rises = rises.collect();
-    RecordingTotals { series: sum_up(&mut monitor), rises, accepted, rejected, refused_requests }
+    RecordingTotals { series: close_only_window(&mut monitor), rises, accepted, rejected, refused_requests }
 }
 
 /// Returns the points of non-monotonic sums, converted to cumulative counters.
@@ -95,7 +95,7 @@ fn endless_monitor(started_at: UnixMillis) -> Monitor {
     Monitor::new(parameters, started_at)
 }
 
-fn sum_up(monitor: &mut Monitor) -> BTreeMap<(SeriesKey, MetricKind), SeriesSummary> {
+fn close_only_window(monitor: &mut Monitor) -> BTreeMap<(SeriesKey, MetricKind), SeriesSummary> {
     monitor.close_by_kind(WindowIndex::new(0)).expect("the one window has not been closed before")
 }
 

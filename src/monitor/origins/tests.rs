@@ -24,8 +24,8 @@ fn receive(origins: &mut Origins, second: u64, heartbeat: &Heartbeat) {
 }
 
 /// Returns the unconfirmed sources of the 10 s window that ends at second `close`.
-fn unconfirmed(origins: &mut Origins, close: u64) -> Vec<String> {
-    origins.unconfirmed(at(close - 10), at(close)).keys().map(ToString::to_string).collect()
+fn unconfirmed_source_names(origins: &mut Origins, close: u64) -> Vec<String> {
+    origins.unconfirmed_sources(at(close - 10), at(close)).keys().map(ToString::to_string).collect()
 }
 
 /// Simulates a relay that forwards `airflow` and confirms all of it every 10 s.
@@ -35,7 +35,7 @@ fn run_relay(origins: &mut Origins, relay: &str, seconds: std::ops::Range<u64>) 
     }
 }
 
-fn direct() -> RequestOrigin {
+fn direct_origin() -> RequestOrigin {
     RequestOrigin::Direct("10.0.0.7".to_owned())
 }
 
@@ -49,16 +49,19 @@ fn a_window_is_confirmed_only_if_every_relay_covers_all_of_it() {
     ];
     for (second, since_ms, until_ms, is_confirmed, why) in rows {
         let mut origins = Origins::default();
-        assert!(unconfirmed(&mut origins, 20).is_empty(), "no relay is known");
+        assert!(unconfirmed_source_names(&mut origins, 20).is_empty(), "no relay is known");
         receive(&mut origins, second, &heartbeat("a", &["airflow"], since_ms, until_ms));
-        assert_eq!(unconfirmed(&mut origins, 20).is_empty(), is_confirmed, "{why}");
+        assert_eq!(unconfirmed_source_names(&mut origins, 20).is_empty(), is_confirmed, "{why}");
     }
     let mut origins = Origins::default();
     receive(&mut origins, 18, &heartbeat("b", &["airflow"], 15_000, 0));
     receive(&mut origins, 21, &heartbeat("a", &["airflow", "etl"], 15_000, 0));
-    assert_eq!(unconfirmed(&mut origins, 20), ["airflow"], "the other relay is down");
+    assert_eq!(unconfirmed_source_names(&mut origins, 20), ["airflow"], "the other relay is down");
     receive(&mut origins, 21, &heartbeat("b", &[], 15_000, 0));
-    assert!(unconfirmed(&mut origins, 20).is_empty(), "the relay is back up and lists no source yet");
+    assert!(
+        unconfirmed_source_names(&mut origins, 20).is_empty(),
+        "the relay is back up and lists no source yet"
+    );
 }
 
 #[test]
@@ -66,7 +69,7 @@ fn a_lagging_source_does_not_delay_other_sources() {
     let (mut origins, mut beat) = (Origins::default(), heartbeat("a", &["airflow", "loud"], 15_000, 0));
     beat.sources.get_mut(&source("loud")).expect("it is listed").delivered.until_ms = 9_000;
     receive(&mut origins, 21, &beat);
-    assert_eq!(unconfirmed(&mut origins, 20), ["loud"]);
+    assert_eq!(unconfirmed_source_names(&mut origins, 20), ["loud"]);
 }
 
 #[test]
@@ -76,10 +79,13 @@ fn a_dead_relay_is_tracked_across_a_week_and_a_restart_until_an_operator_removes
     assert!(origins.is_unsaved());
     let mut origins = Origins::restore(&origins.save()).expect("it was just saved");
     let week = 7 * 86_400;
-    assert_eq!(origins.unconfirmed(at(week - 10), at(week)), [(source("airflow"), "a".to_owned())].into());
+    assert_eq!(
+        origins.unconfirmed_sources(at(week - 10), at(week)),
+        [(source("airflow"), "a".to_owned())].into()
+    );
     assert!(origins.forget_relay("a", Some(&[source("etl")].into())).is_empty(), "another source's token");
     assert_eq!(origins.forget_relay("a", None), [source("airflow")]);
-    assert!(unconfirmed(&mut origins, week).is_empty());
+    assert!(unconfirmed_source_names(&mut origins, week).is_empty());
 }
 
 #[test]
@@ -87,16 +93,16 @@ fn a_dead_relay_is_forgotten_when_its_source_moves_to_another_route() {
     let mut by_relay = Origins::default();
     run_relay(&mut by_relay, "old", 100..1_000);
     let mut directly = by_relay.clone();
-    assert_eq!(unconfirmed(&mut by_relay, 1_010), ["airflow"]);
+    assert_eq!(unconfirmed_source_names(&mut by_relay, 1_010), ["airflow"]);
     run_relay(&mut by_relay, "new", 2_000..2_030);
-    assert!(unconfirmed(&mut by_relay, 2_020).is_empty());
-    directly.record_request(&direct(), "airflow", true, at(2_000));
+    assert!(unconfirmed_source_names(&mut by_relay, 2_020).is_empty());
+    directly.record_request(&direct_origin(), "airflow", true, at(2_000));
     assert_eq!(
-        unconfirmed(&mut directly, 2_000),
+        unconfirmed_source_names(&mut directly, 2_000),
         ["airflow"],
         "this window's samples went to the dead relay"
     );
-    assert!(unconfirmed(&mut directly, 2_020).is_empty());
+    assert!(unconfirmed_source_names(&mut directly, 2_020).is_empty());
 }
 
 #[test]
@@ -106,10 +112,10 @@ fn a_relay_that_forwarded_part_of_a_source_is_not_replaced_by_a_parallel_relay()
     run_relay(&mut origins, "other", 200..210);
     run_relay(&mut origins, "one", 210..1_000);
     run_relay(&mut origins, "other", 2_000..2_030);
-    assert_eq!(unconfirmed(&mut origins, 2_020), ["airflow"]);
+    assert_eq!(unconfirmed_source_names(&mut origins, 2_020), ["airflow"]);
     let mut restarted = Origins::restore(&origins.save()).expect("it was just saved");
     receive(&mut restarted, 2_040, &heartbeat("other", &["airflow"], 100_000, 0));
-    assert_eq!(unconfirmed(&mut restarted, 2_040), ["airflow"]);
+    assert_eq!(unconfirmed_source_names(&mut restarted, 2_040), ["airflow"]);
 }
 
 #[test]
@@ -117,19 +123,19 @@ fn after_corrupt_saved_state_a_source_is_unconfirmed_until_its_data_arrives() {
     let mut bytes = Origins::default().save();
     *bytes.last_mut().expect("it is not empty") ^= 1;
     assert!(Origins::restore(&bytes).is_none());
-    let mut origins = Origins::damaged();
-    origins.expect(&source("airflow"));
-    assert_eq!(unconfirmed(&mut origins, 100), ["airflow"]);
-    origins.record_request(&direct(), "airflow", true, at(105));
-    assert!(unconfirmed(&mut origins, 120).is_empty());
+    let mut origins = Origins::after_corruption();
+    origins.register_named_source(&source("airflow"));
+    assert_eq!(unconfirmed_source_names(&mut origins, 100), ["airflow"]);
+    origins.record_request(&direct_origin(), "airflow", true, at(105));
+    assert!(unconfirmed_source_names(&mut origins, 120).is_empty());
 }
 
 #[test]
 fn the_sources_of_a_client_persist_across_a_restart() {
     let mut origins = Origins::default();
-    origins.record_request(&direct(), "airflow", true, at(100));
+    origins.record_request(&direct_origin(), "airflow", true, at(100));
     let origins = Origins::restore(&origins.save()).expect("it was just saved");
-    assert_eq!(origins.sources_of(&direct()), [source("airflow")].into());
+    assert_eq!(origins.sources_of(&direct_origin()), [source("airflow")].into());
     assert!(origins.sources_of(&RequestOrigin::Direct("10.0.0.8".to_owned())).is_empty());
 }
 
@@ -137,14 +143,14 @@ fn the_sources_of_a_client_persist_across_a_restart() {
 fn a_relay_cannot_claim_the_sources_of_others_or_fill_the_memory() {
     let (mut origins, beat) = (Origins::default(), heartbeat("a", &["airflow", "etl"], 0, 0));
     origins.record_heartbeat(&beat, Some(&[source("etl")].into()), |_| false, at(21));
-    assert_eq!(unconfirmed(&mut origins, 20), ["etl"]);
+    assert_eq!(unconfirmed_source_names(&mut origins, 20), ["etl"]);
     for number in 0..MAX_RELAYED_SOURCES + 10 {
         receive(&mut origins, 21, &heartbeat("a", &[&format!("invented-{number}")], 0, 0));
     }
-    assert_eq!(unconfirmed(&mut origins, 20).len(), MAX_RELAYED_SOURCES);
+    assert_eq!(unconfirmed_source_names(&mut origins, 20).len(), MAX_RELAYED_SOURCES);
     origins.record_heartbeat(&beat, None, |named| named.as_str() == "airflow", at(21));
     assert!(
-        unconfirmed(&mut origins, 20).contains(&"airflow".to_owned()),
+        unconfirmed_source_names(&mut origins, 20).contains(&"airflow".to_owned()),
         "a source that a policy names is always tracked"
     );
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Batch, Monitor, STARTED_AT, WINDOW, at, cumulative, level, parameters, series, window};
+use super::{Batch, Monitor, STARTED_AT, WINDOW, at, cumulative, gauge_sample, parameters, series, window};
 use crate::{LossCause, MetricSample, MonitorParameters, Origins, UnixNanos};
 use quorate_documents::{
     observation::{AttributeValue, Attributes, PendingSeries, SeriesKey, SeriesSummary},
@@ -15,7 +15,7 @@ use quorate_types::{Millis, SourceId};
 fn monitor(rules: Rules, series_limit: usize) -> Monitor {
     let mut monitor = Monitor::new(MonitorParameters { rules, series_limit, ..parameters() }, STARTED_AT);
     let SeriesKey { source, name, .. } = series("pollers");
-    monitor.name_sources([source.clone()].into());
+    monitor.set_named_sources([source.clone()].into());
     let selector = Selector { source: Some(source), name, attributes: Attributes::new() };
     monitor.select(Arc::new(SeriesSelection::new(&[selector])));
     monitor
@@ -59,7 +59,7 @@ fn run(
 
 /// Returns a gauge sample whose value equals its timestamp in seconds.
 fn gauge(second: u64) -> MetricSample {
-    level(second * 1_000, second.cast_signed())
+    gauge_sample(second * 1_000, second.cast_signed())
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn a_gauge_is_awaited_until_half_an_interval_after_it_was_due() {
 }
 
 #[test]
-fn workers_that_start_after_the_replica_are_awaited_in_their_first_round() {
+fn workers_that_start_after_the_replica_are_awaited_during_their_first_export_interval() {
     let workers: [&[u64]; 2] = [&[102, 132], &[117]];
     assert_eq!(run(&mut monitor(Rules::Three, 100), &workers, 14, gauge)[10..], ["", "102?", "", "117"]);
 }
@@ -125,7 +125,7 @@ fn a_source_that_fills_the_report_does_not_displace_awaited_series_of_another() 
     let (own, flood) = (series("pollers").source, SourceId::new("flood").expect("a valid name"));
     let mut monitor =
         Monitor::new(MonitorParameters { rules: Rules::Three, series_limit: 8, ..parameters() }, STARTED_AT);
-    monitor.name_sources([own.clone(), flood.clone()].into());
+    monitor.set_named_sources([own.clone(), flood.clone()].into());
     let selector = Selector { source: None, name: "pollers".to_owned(), attributes: Attributes::new() };
     monitor.select(Arc::new(SeriesSelection::new(&[selector])));
     for offset in 0..5_u64 {
@@ -235,7 +235,7 @@ fn a_wider_selector_awaits_the_workers_that_were_not_read() {
 }
 
 #[test]
-fn a_slow_worker_does_not_expire_by_the_interval_of_a_fast_one() {
+fn a_slow_worker_is_not_expired_based_on_a_fast_workers_export_interval() {
     let fast = Vec::from_iter((1..80).step_by(10));
     let seen = run(&mut monitor(Rules::Three, 100), &[&fast, &[2, 62]], 8, gauge);
     assert_eq!(seen[1..], ["2?", "2?", "2?", "2?", "2?", "", "62"]);
@@ -304,7 +304,7 @@ fn a_wider_selector_waits_for_slow_workers_with_short_windows_too() {
 }
 
 #[test]
-fn a_worker_whose_second_export_is_lost_may_be_slow_also_after_a_long_loss() {
+fn a_worker_whose_second_export_is_lost_is_assumed_slow_even_after_a_long_outage() {
     let (mut long, fast) = (monitor(Rules::Three, 100), Vec::from_iter((1..180).step_by(10)));
     let [lost, until] = [112, 145].map(|second| STARTED_AT.plus(Millis::from_secs(second)));
     long.note_loss(&series("pollers").source, LossCause::RefusedBody, lost, lost);

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use super::{
-    Batch, Monitor, RefusalReason, STARTED_AT, UnixNanos, WINDOW, WindowResult, batch, cumulative, level,
-    parameters, series, window,
+    Batch, Monitor, RefusalReason, STARTED_AT, UnixNanos, WINDOW, WindowResult, batch, cumulative,
+    gauge_sample, parameters, series, window,
 };
 use crate::{
-    Arrival, LossCause, MAX_SERIES_PER_SOURCE, MonitorParameters, Origins,
+    LossCause, MAX_SERIES_PER_SOURCE, MissingValueDiagnosis, MonitorParameters, Origins,
+    explain_undecidable_threshold,
     heartbeat::{CarriedSource, DeliveryConfirmation, Heartbeat},
-    undecidable,
 };
 use quorate_documents::{
     observation::{AttributeValue, Attributes, SeriesKey},
@@ -31,7 +31,7 @@ fn selector(source_name: &str, name: &str) -> Selector {
 /// closed.
 fn monitor(rules: Rules, series_limit: usize) -> Monitor {
     let mut monitor = Monitor::new(MonitorParameters { rules, series_limit, ..parameters() }, STARTED_AT);
-    monitor.name_sources([source("airflow"), source("shop")].into());
+    monitor.set_named_sources([source("airflow"), source("shop")].into());
     monitor
         .select(Arc::new(SeriesSelection::new(&[selector("airflow", "queue"), selector("shop", "queue")])));
     monitor.close(window(0)).expect("the window is open");
@@ -66,36 +66,37 @@ fn a_suspended_replica_records_a_loss_until_it_resumes() {
     }
 }
 
-fn many(keys: impl Iterator<Item = SeriesKey>) -> Batch {
+fn batch_of_series(keys: impl Iterator<Item = SeriesKey>) -> Batch {
     let mut batch = Batch::default();
-    keys.for_each(|key| batch.push(&key, level(10_000, 1)));
+    keys.for_each(|key| batch.push(&key, gauge_sample(10_000, 1)));
     batch
 }
 
-fn queues(count: usize) -> impl Iterator<Item = SeriesKey> {
+fn queue_series_keys(count: usize) -> impl Iterator<Item = SeriesKey> {
     (0..).take(count).map(|nth| SeriesKey {
         attributes: [("nth".to_owned(), AttributeValue::Integer(nth))].into(),
         ..series("queue")
     })
 }
 
-fn refused(metric: Option<&str>) -> Batch {
+fn batch_with_refused_point(metric: Option<&str>) -> Batch {
     let mut batch = Batch::default();
     batch.refuse_metric(Some(&source("airflow")), metric, RefusalReason::NotFinite, 1, String::new);
     batch
 }
 
 #[test]
-fn each_loss_marks_only_its_own_source_and_window_and_never_a_report_of_rules_1() {
-    let two_types = batch(&[("queue", level(10_000, 1)), ("queue", cumulative(super::at(1), 10_000, 1))]);
+fn a_loss_is_reported_only_for_its_source_and_window_and_not_under_rules_1() {
+    let two_types =
+        batch(&[("queue", gauge_sample(10_000, 1)), ("queue", cumulative(super::at(1), 10_000, 1))]);
     let rows = [
-        (batch(&[("queue", level(0, 1))]), 10, LossCause::Late),
-        (batch(&[("queue", level(90_000, 1))]), 10, LossCause::Future),
-        (refused(Some("queue")), 10, LossCause::InvalidPoint),
-        (refused(None), 10, LossCause::InvalidPoint),
+        (batch(&[("queue", gauge_sample(0, 1))]), 10, LossCause::Late),
+        (batch(&[("queue", gauge_sample(90_000, 1))]), 10, LossCause::Future),
+        (batch_with_refused_point(Some("queue")), 10, LossCause::InvalidPoint),
+        (batch_with_refused_point(None), 10, LossCause::InvalidPoint),
         (two_types, 10, LossCause::TwoTypes),
-        (many(queues(11)), 10, LossCause::ReportFull),
-        (many(queues(MAX_SERIES_PER_SOURCE + 1)), 20_000, LossCause::SeriesQuota),
+        (batch_of_series(queue_series_keys(11)), 10, LossCause::ReportFull),
+        (batch_of_series(queue_series_keys(MAX_SERIES_PER_SOURCE + 1)), 20_000, LossCause::SeriesQuota),
     ];
     for (batch, series_limit, loss) in rows {
         for rules in [Rules::Two, Rules::Three] {
@@ -115,7 +116,7 @@ fn each_loss_marks_only_its_own_source_and_window_and_never_a_report_of_rules_1(
 
 #[test]
 fn a_loss_without_a_usable_time_also_marks_the_window_that_is_in_its_grace_period() {
-    for lost in [batch(&[("queue", level(90_000, 1))]), refused(Some("queue"))] {
+    for lost in [batch(&[("queue", gauge_sample(90_000, 1))]), batch_with_refused_point(Some("queue"))] {
         let mut monitor = monitor(Rules::Three, 10);
         monitor.ingest(&lost, window(2).start(WINDOW).plus(Millis::new(500)));
         let is_complete = [1, 2, 3]
@@ -139,9 +140,11 @@ fn a_relay_that_fails_early_in_the_grace_period_has_not_confirmed_the_window() {
 }
 
 #[test]
-fn lost_points_that_no_policy_reads_mark_nothing() {
-    for batch in [batch(&[("other", level(0, 1)), ("other.heartbeat", level(0, 1))]), refused(Some("other"))]
-    {
+fn refused_points_that_no_policy_reads_are_not_recorded_as_a_loss() {
+    for batch in [
+        batch(&[("other", gauge_sample(0, 1)), ("other.heartbeat", gauge_sample(0, 1))]),
+        batch_with_refused_point(Some("other")),
+    ] {
         assert!(post_and_close(&mut monitor(Rules::Three, 10), &batch, 1).unseen.is_empty());
     }
 }
@@ -149,7 +152,7 @@ fn lost_points_that_no_policy_reads_mark_nothing() {
 #[test]
 fn a_source_that_is_late_with_every_export_stays_in_the_status_between_them() {
     let mut monitor = monitor(Rules::Three, 10);
-    let (late, empty) = (batch(&[("queue", level(0, 1))]), Batch::default());
+    let (late, empty) = (batch(&[("queue", gauge_sample(0, 1))]), Batch::default());
     let shown: Vec<bool> = (1..=24)
         .map(|offset| {
             post_and_close(&mut monitor, if [1, 7, 13].contains(&offset) { &late } else { &empty }, offset);
@@ -178,7 +181,11 @@ fn heartbeats_displace_no_series_that_a_policy_reads() {
     for (sender, count) in [("shop", 12), ("airflow", MAX_SERIES_PER_SOURCE)] {
         let beats = (0..count)
             .map(|nth| SeriesKey { source: source(sender), ..series(&format!("a{nth}.heartbeat")) });
-        let closed = post_and_close(&mut monitor(Rules::Three, 16), &many(beats.chain(queues(12))), 1);
+        let closed = post_and_close(
+            &mut monitor(Rules::Three, 16),
+            &batch_of_series(beats.chain(queue_series_keys(12))),
+            1,
+        );
         assert_eq!(
             closed.summary.series.iter().filter(|(key, it)| key.name == "queue" && !it.is_awaited()).count(),
             12
@@ -189,7 +196,7 @@ fn heartbeats_displace_no_series_that_a_policy_reads() {
 }
 
 #[test]
-fn the_first_sample_of_an_older_counter_is_not_silence() {
+fn a_counter_that_has_only_set_its_baseline_is_not_treated_as_silent() {
     let first = batch(&[("queue", cumulative(UnixNanos::ZERO, 10_000, 40))]);
     let closed = post_and_close(&mut monitor(Rules::Three, 10), &first, 1);
     assert!(closed.summary.series[&series("queue")].is_partial() && closed.unseen.is_empty());
@@ -203,8 +210,8 @@ fn the_catalog_explains_why_an_indicator_has_no_value() {
     let mut monitor = monitor(Rules::Three, 10);
     let points = [
         ("count", cumulative(UnixNanos::ZERO, 10_000, 1)),
-        ("old", level(0, 1)),
-        ("depth", level(10_000, 1)),
+        ("old", gauge_sample(0, 1)),
+        ("depth", gauge_sample(10_000, 1)),
     ];
     post_and_close(&mut monitor, &batch(&points), 1);
     let explain = |source, name| {
@@ -215,8 +222,8 @@ fn the_catalog_explains_why_an_indicator_has_no_value() {
         };
         monitor.catalog().explain(&indicator)
     };
-    let unusable = |text: &str| Arrival::Unusable(text.to_owned());
-    assert_eq!(explain("airflow", "none"), Arrival::Nothing);
+    let unusable = |text: &str| MissingValueDiagnosis::Unusable(text.to_owned());
+    assert_eq!(explain("airflow", "none"), MissingValueDiagnosis::Nothing);
     assert_eq!(explain("airflow", "count"), unusable("count arrives as a counter, which has no `last`"));
     assert_eq!(
         explain("airflow", "old"),
@@ -226,7 +233,7 @@ fn the_catalog_explains_why_an_indicator_has_no_value() {
         explain("shop", "depth"),
         unusable("depth arrives from source airflow, but the policy reads source shop")
     );
-    assert!(matches!(explain("airflow", "depth"), Arrival::Pending(_)));
+    assert!(matches!(explain("airflow", "depth"), MissingValueDiagnosis::Pending(_)));
 }
 
 #[test]
@@ -245,7 +252,7 @@ fn a_threshold_inside_a_bucket_is_reported_with_the_nearest_bounds() {
             for_each: None,
             over: None,
         };
-        undecidable(&policy, rules, &[500.0, 1_000.0, 5_000.0]).unwrap_or_default()
+        explain_undecidable_threshold(&policy, rules, &[500.0, 1_000.0, 5_000.0]).unwrap_or_default()
     };
     assert_eq!(check(Rules::Three, 5_000, 1_000), "");
     assert!(

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::{
     Batch, MetricSample, Monitor, RefusalReason, STARTED_AT, SampleValue, SeriesKey, SeriesSummary, SourceId,
-    WINDOW, WindowResult, at, cumulative, level, parameters, series, window,
+    WINDOW, WindowResult, at, cumulative, gauge_sample, parameters, series, window,
 };
 use crate::{MAX_SERIES_PER_SOURCE, MAX_SOURCES, MonitorParameters, PartitionLimits, UnseenSources};
 use quorate_documents::{observation::WindowSummary, rules::Rules};
@@ -24,7 +24,7 @@ fn series_of_source(source: SourceId, name: &str) -> SeriesKey {
 /// Returns a monitor with a dedicated partition for each source in `named`.
 fn monitor_with_sources(parameters: MonitorParameters, named: &[&str]) -> Monitor {
     let mut monitor = Monitor::new(parameters, STARTED_AT);
-    monitor.name_sources(named.iter().map(|name| source(name)).collect());
+    monitor.set_named_sources(named.iter().map(|name| source(name)).collect());
     monitor
 }
 
@@ -96,7 +96,7 @@ fn samples_over_the_quota_are_refused_and_mark_only_their_source() {
     assert!(ingested.rejected[&RefusalReason::TooManySamples] > 0);
     assert!(ingested.accepted >= SMALL_LIMITS.streams as u64, "samples are accepted up to the quota");
     let mut batch = Batch::default();
-    batch.push(&series_of_source(source("quiet"), "depth"), level(ahead - 1, 5));
+    batch.push(&series_of_source(source("quiet"), "depth"), gauge_sample(ahead - 1, 5));
     assert_eq!(monitor.ingest(&batch, STARTED_AT).accepted, 1, "other sources still have capacity");
     let closed = monitor.close(window(1)).expect("the window is open");
     let sources = BTreeSet::from([source("loud")]);
@@ -114,7 +114,7 @@ fn a_flooding_source_leaves_capacity_for_others_in_the_shared_partition() {
         let mut batch = Batch::default();
         for name in ["quiet", "calm"] {
             batch.push(&series_of_source(source(name), "done"), cumulative(at(0), next, 1));
-            batch.push(&series_of_source(source(name), "depth"), level(next, 5));
+            batch.push(&series_of_source(source(name), "depth"), gauge_sample(next, 5));
         }
         assert_eq!(monitor.ingest(&batch, now).accepted, 4, "window {offset}");
         monitor.close(window(offset)).expect("windows close in order");
@@ -126,9 +126,9 @@ fn exceeding_the_source_limit_marks_all_sources_in_the_shared_partition() {
     let mut monitor = monitor_with_sources(parameters(), &["quiet"]);
     let mut batch = Batch::default();
     for name in 0..=MAX_SOURCES {
-        batch.push(&series_of_source(source(&format!("invented-{name}")), "depth"), level(5_000, 1));
+        batch.push(&series_of_source(source(&format!("invented-{name}")), "depth"), gauge_sample(5_000, 1));
     }
-    batch.push(&series_of_source(source("quiet"), "depth"), level(5_000, 5));
+    batch.push(&series_of_source(source("quiet"), "depth"), gauge_sample(5_000, 5));
     let ingested = monitor.ingest(&batch, STARTED_AT);
     assert_eq!(ingested.rejected, [(RefusalReason::TooManySources, 1)].into());
     let closed = monitor.close(window(0)).expect("the window is open");
@@ -146,7 +146,7 @@ fn identities_of_unnamed_sources_share_one_size_limit() {
     for name in ["invented-1", "invented-2"] {
         let mut batch = Batch::default();
         for n in 0..MAX_SERIES_PER_SOURCE {
-            batch.push(&series_of_source(source(name), &format!("{long}-{n}")), level(5_000, 1));
+            batch.push(&series_of_source(source(name), &format!("{long}-{n}")), gauge_sample(5_000, 1));
         }
         refused += monitor
             .ingest(&batch, STARTED_AT)
@@ -157,7 +157,7 @@ fn identities_of_unnamed_sources_share_one_size_limit() {
     }
     assert!((8_000..9_000).contains(&refused), "{refused}: 40 MiB holds about 11,700 identities");
     let mut batch = Batch::default();
-    batch.push(&series_of_source(source("quiet"), "depth"), level(5_000, 5));
+    batch.push(&series_of_source(source("quiet"), "depth"), gauge_sample(5_000, 5));
     assert_eq!(monitor.ingest(&batch, STARTED_AT).accepted, 1);
 }
 
@@ -173,8 +173,8 @@ fn a_source_keeps_its_state_when_it_gets_a_dedicated_partition() {
     post(&mut monitor, 0, 3);
     assert_eq!(increase_of(&monitor.close(window(0)).expect("the window is open"), &key), Some(3));
     post(&mut monitor, 1, 5);
-    monitor.note_gap_of_others(STARTED_AT.plus(WINDOW), STARTED_AT.plus(WINDOW));
-    monitor.name_sources([key.source.clone()].into());
+    monitor.note_shared_partition_gap(STARTED_AT.plus(WINDOW), STARTED_AT.plus(WINDOW));
+    monitor.set_named_sources([key.source.clone()].into());
     let closed = monitor.close(window(1)).expect("the window is open");
     assert_eq!(increase_of(&closed, &key), Some(2), "neither its stream nor its open window is lost");
     assert!(
@@ -219,8 +219,8 @@ fn results_of_quiet_sources(
             IsolationStep::Post { source: index, name, start, time_ms, value, what } => {
                 let time_ms = offset * 10_000 + time_ms;
                 let sample = match what {
-                    0 => level(time_ms, *value),
-                    1 => MetricSample { measure: SampleValue::Ended, ..level(time_ms, *value) },
+                    0 => gauge_sample(time_ms, *value),
+                    1 => MetricSample { measure: SampleValue::Ended, ..gauge_sample(time_ms, *value) },
                     _ => cumulative(at(*start), time_ms.max(*start), *value),
                 };
                 let mut batch = Batch::default();
@@ -256,7 +256,7 @@ proptest! {
 }
 
 #[test]
-fn under_rules_1_a_source_over_its_quota_is_not_marked() {
+fn under_rules_1_a_source_over_its_quota_is_not_marked_as_incomplete() {
     let parameters = MonitorParameters { rules: Rules::One, share: SMALL_LIMITS, ..parameters() };
     let mut monitor = monitor_with_sources(parameters, &["loud"]);
     assert!(!monitor.ingest(&flood(5_000), STARTED_AT).rejected.is_empty());

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::{
-    Batch, Monitor, STARTED_AT, SeriesSummary, WINDOW, WindowResult, at, batch, cumulative, level,
+    Batch, Monitor, STARTED_AT, SeriesSummary, WINDOW, WindowResult, at, batch, cumulative, gauge_sample,
     parameters, series, window,
 };
 use crate::{MAX_SERIES_PER_SOURCE, MAX_SOURCES, MonitorParameters, OverQuota};
@@ -41,11 +41,11 @@ fn names(closed: &WindowResult) -> Vec<&str> {
 }
 
 /// Returns a batch with `count` series of one metric.
-fn many(name: &str, count: usize) -> Batch {
+fn batch_with_series(name: &str, count: usize) -> Batch {
     let mut batch = Batch::default();
     for nth in (0..).take(count) {
         let attributes = [("nth".to_owned(), AttributeValue::Integer(nth))].into();
-        batch.push(&SeriesKey { attributes, ..series(name) }, level(0, 1));
+        batch.push(&SeriesKey { attributes, ..series(name) }, gauge_sample(0, 1));
     }
     batch
 }
@@ -54,8 +54,14 @@ fn many(name: &str, count: usize) -> Batch {
 fn a_report_has_selected_series_and_heartbeats_despite_many_unselected_series() {
     let mut monitor = monitor_selecting(parameters(), "queue");
     let others = MAX_SERIES_PER_SOURCE + 1;
-    assert_eq!(monitor.ingest(&many("task_heartbeat", others), STARTED_AT).accepted, others as u64);
-    monitor.ingest(&batch(&[("queue", level(0, 1)), ("scheduler_heartbeat", level(0, 1))]), STARTED_AT);
+    assert_eq!(
+        monitor.ingest(&batch_with_series("task_heartbeat", others), STARTED_AT).accepted,
+        others as u64
+    );
+    monitor.ingest(
+        &batch(&[("queue", gauge_sample(0, 1)), ("scheduler_heartbeat", gauge_sample(0, 1))]),
+        STARTED_AT,
+    );
     let closed = monitor.close(window(0)).expect("windows close in order");
     assert_eq!(names(&closed), ["queue", "quorate.heartbeat", "scheduler_heartbeat"]);
     assert!(closed.unseen.is_empty());
@@ -68,7 +74,7 @@ fn a_report_has_selected_series_and_heartbeats_despite_many_unselected_series() 
 #[test]
 fn under_rules_1_every_series_is_reported() {
     let mut monitor = monitor_selecting(MonitorParameters { rules: Rules::One, ..parameters() }, "queue");
-    monitor.ingest(&batch(&[("other", level(0, 1))]), STARTED_AT);
+    monitor.ingest(&batch(&[("other", gauge_sample(0, 1))]), STARTED_AT);
     let closed = monitor.close(window(0)).expect("windows close in order");
     assert_eq!((names(&closed), closed.unseen.selection), (vec!["other"], None));
 }
@@ -76,10 +82,13 @@ fn under_rules_1_every_series_is_reported() {
 #[test]
 fn a_window_keeps_the_selection_under_which_it_skipped_a_point() {
     let mut monitor = monitor_selecting(parameters(), "old");
-    monitor.ingest(&batch(&[("new", level(0, 1))]), STARTED_AT);
+    monitor.ingest(&batch(&[("new", gauge_sample(0, 1))]), STARTED_AT);
     monitor.select(selection("new"));
     for time_ms in [5_000, 15_000] {
-        monitor.ingest(&batch(&[("old", level(time_ms, 1)), ("new", level(time_ms, 1))]), STARTED_AT);
+        monitor.ingest(
+            &batch(&[("old", gauge_sample(time_ms, 1)), ("new", gauge_sample(time_ms, 1))]),
+            STARTED_AT,
+        );
     }
     for (offset, name) in [(0, "old"), (1, "new")] {
         let closed = monitor.close(window(offset)).expect("windows close in order");
@@ -97,7 +106,7 @@ fn counter_growth_while_unselected_is_not_reported_as_an_increase() {
     for strangers in [0, MAX_SOURCES] {
         let (mut monitor, mut crowd) = (monitor_selecting(parameters(), "other"), Batch::default());
         for source in (0..strangers).filter_map(|nth| SourceId::new(format!("stranger-{nth}")).ok()) {
-            crowd.push(&SeriesKey { source, ..series("noise") }, level(0, 1));
+            crowd.push(&SeriesKey { source, ..series("noise") }, gauge_sample(0, 1));
         }
         monitor.ingest(&crowd, STARTED_AT);
         let selected = ["other", "done", "done", "other", "other", "done", "done"];
@@ -127,14 +136,17 @@ fn a_reached_quota_is_reported_for_five_minutes() {
         MonitorParameters { series_limit: MAX_SERIES_PER_SOURCE - 5, ..parameters() },
         "queue",
     );
-    monitor.ingest(&many("queue", MAX_SERIES_PER_SOURCE + 3), STARTED_AT);
+    monitor.ingest(&batch_with_series("queue", MAX_SERIES_PER_SOURCE + 3), STARTED_AT);
     let over = OverQuota { too_many_series: 3, left_out: 5, ..OverQuota::default() };
     for (offset, reported) in [(0, Some(over)), (29, Some(over)), (30, None)] {
         assert!(
             monitor.close(window(offset)).expect("windows close in order").summary.series.len()
                 <= MAX_SERIES_PER_SOURCE - 5
         );
-        assert_eq!(many("queue", 1).over_quota(&monitor.over_quota()).into_values().next(), reported);
+        assert_eq!(
+            batch_with_series("queue", 1).over_quota(&monitor.over_quota()).into_values().next(),
+            reported
+        );
         assert_eq!(monitor.sources().by_source[&series("queue").source].over_quota, reported);
     }
 }

@@ -3,7 +3,7 @@
 use super::{BundleError, EvidenceBundle, MAX_BUNDLE_BYTES};
 use crate::{
     PlanningResult, plan,
-    testing::{POOL, backlog, finding, genesis, policy, snapshot, target},
+    testing::{POOL, backlog_genesis, finding, genesis, policy, snapshot, target},
 };
 use quorate_documents::{
     finding::Symptom,
@@ -11,13 +11,13 @@ use quorate_documents::{
 };
 use quorate_types::Digest;
 
-fn planned() -> PlanningResult {
-    plan(&snapshot(&backlog()), &[finding("backlog", Symptom::Threshold)])
+fn plan_for_backlog() -> PlanningResult {
+    plan(&snapshot(&backlog_genesis()), &[finding("backlog", Symptom::Threshold)])
 }
 
 #[test]
 fn a_plan_is_recomputed_byte_for_byte_from_its_bundle() {
-    let planned = planned();
+    let planned = plan_for_backlog();
     let bytes = planned.bundle.as_deref().expect("it planned");
     let bundle = EvidenceBundle::from_bytes(bytes).expect("the bundle is valid");
     assert_eq!(bundle.digest(), Digest::of(bytes), "the encoding is canonical");
@@ -29,12 +29,12 @@ fn a_plan_is_recomputed_byte_for_byte_from_its_bundle() {
 
 #[test]
 fn a_cycle_without_a_plan_needs_no_bundle() {
-    assert_eq!(plan(&snapshot(&backlog()), &[]).bundle, None);
+    assert_eq!(plan(&snapshot(&backlog_genesis()), &[]).bundle, None);
 }
 
 #[test]
 fn changing_any_byte_of_a_bundle_changes_the_evidence_digest() {
-    let planned = planned();
+    let planned = plan_for_backlog();
     let bytes = planned.bundle.as_deref().expect("it planned");
     for at in 0..bytes.len() {
         let mut changed = bytes.to_vec();
@@ -48,7 +48,7 @@ fn changing_any_byte_of_a_bundle_changes_the_evidence_digest() {
 
 #[test]
 fn an_invalid_bundle_is_rejected_with_the_reason() {
-    let planned = planned();
+    let planned = plan_for_backlog();
     let bytes = planned.bundle.as_deref().expect("it planned");
     let cut = EvidenceBundle::from_bytes(&bytes[..bytes.len() - 1]);
     assert!(matches!(cut, Err(BundleError::Malformed(_))), "{cut:?}");

@@ -4,8 +4,9 @@ use super::PlanViolation;
 use crate::{
     plan,
     testing::{
-        self, NOW, POOL, SnapshotMutation, TASKS, backlog, finding, genesis, id, in_state, name, owner,
-        planned_before, policy, recent, snapshot, target, value, versions, witnessed_backlog,
+        self, NOW, POOL, SnapshotMutation, TASKS, backlog_genesis, finding, genesis, id, name, owner,
+        point_interval, policy, recent_plan, snapshot, target, version_choice_kind, with_earlier_plans,
+        with_targets_in_state, witnessed_backlog,
     },
 };
 use quorate_documents::{
@@ -30,7 +31,7 @@ const fn slots(slots: u32) -> DesiredState {
 
 /// Returns a valid plan for tests to corrupt: 3 slots to 6, with bounds of 2 to 10 and a maximum step of 4.
 fn good_plan() -> Plan {
-    let genesis = backlog();
+    let genesis = backlog_genesis();
     let planned = plan(&snapshot(&genesis), &[finding("backlog", Symptom::Threshold)]);
     planned.plans.into_iter().next().expect("the policy fires")
 }
@@ -50,7 +51,7 @@ type ViolationCase = (PlanMutation, Vec<PlanViolation>);
 
 /// Checks each row, which has a description, a way to corrupt the plan, and the expected violations.
 fn assert_refuses(rows: Vec<(&str, PlanMutation, Vec<PlanViolation>)>) {
-    let genesis = backlog();
+    let genesis = backlog_genesis();
     let snapshot = snapshot(&genesis);
     assert_eq!(check(&good_plan(), &snapshot), Ok(()));
     for (what, breaks, expected) in rows {
@@ -120,7 +121,7 @@ fn a_retry_of_the_wrong_period_is_refused() {
     let retried = move |after, until| DesiredState::Retried { after: ago(after), until: ago(until) };
     let genesis = genesis(vec![target("tasks", TASKS)], vec![policy("failures", "tasks", ActionKind::Retry)]);
     let mut snapshot = snapshot(&genesis);
-    in_state(retried(400, 100))(&mut snapshot);
+    with_targets_in_state(retried(400, 100))(&mut snapshot);
     let planned = plan(&snapshot, &[finding("failures", Symptom::Threshold)]);
     let good = planned.plans.into_iter().next().expect("the policy fires");
     assert_eq!((good.desired, check(&good, &snapshot)), (retried(100, 0), Ok(())));
@@ -161,7 +162,7 @@ fn plans_for_numbers_choices_and_notices_are_checked_against_their_own_bounds() 
     let later = NOW.plus(Millis::new(1));
     let rows: Vec<(TargetKind, ActionKind, Vec<ViolationCase>)> = vec![
         (
-            testing::number(),
+            testing::number_target_kind(),
             ActionKind::AddSlots(3),
             vec![
                 (Box::new(move |plan| plan.desired = number(1)), vec![Bounds]),
@@ -175,7 +176,7 @@ fn plans_for_numbers_choices_and_notices_are_checked_against_their_own_bounds() 
             ],
         ),
         (
-            versions(),
+            version_choice_kind(),
             ActionKind::Choose(name("v11")),
             vec![
                 (Box::new(move |plan| plan.desired = chosen("v13")), vec![Bounds]),
@@ -228,14 +229,14 @@ fn a_plan_within_the_jitter_of_a_cooldown_is_refused() {
         (255, &[(369, 3, 3)], "backlog", Err(vec![PlanViolation::Policy])),
         (255, &[(370, 3, 3)], "backlog", Ok(())),
     ];
-    let genesis = backlog();
+    let genesis = backlog_genesis();
     for (parts, before, by, expected) in rows {
         let mut snapshot = snapshot(&genesis);
         let newest = testing::plan_digest_with_jitter(&id("pool"), parts);
         for state in snapshot.targets.values_mut() {
             state.newest_plan = newest;
             let logged = |(secs, from, to): &(u64, u32, u32)| {
-                recent(NOW.minus(Millis::from_secs(*secs)), by, (slots(*from), slots(*to)))
+                recent_plan(NOW.minus(Millis::from_secs(*secs)), by, (slots(*from), slots(*to)))
             };
             state.recent_plans = before.iter().map(logged).collect();
         }
@@ -294,11 +295,11 @@ fn a_plan_that_the_snapshot_does_not_allow_is_refused() {
             }),
             vec![PlanViolation::Order],
         ),
-        ("the target is in cooldown", planned_before(&[(59, "other")]), vec![PlanViolation::Cooldown]),
-        ("the policy is in cooldown", planned_before(&[(299, "backlog")]), vec![PlanViolation::Policy]),
+        ("the target is in cooldown", with_earlier_plans(&[(59, "other")]), vec![PlanViolation::Cooldown]),
+        ("the policy is in cooldown", with_earlier_plans(&[(299, "backlog")]), vec![PlanViolation::Policy]),
         (
             "the hour's plans are used up",
-            planned_before(&[(3599, "a"), (2000, "a"), (1000, "a")]),
+            with_earlier_plans(&[(3599, "a"), (2000, "a"), (1000, "a")]),
             vec![PlanViolation::PlansPerHour],
         ),
         (
@@ -314,14 +315,14 @@ fn a_plan_that_the_snapshot_does_not_allow_is_refused() {
             vec![PlanViolation::UnknownTarget],
         ),
     ];
-    let genesis = backlog();
+    let genesis = backlog_genesis();
     for (what, alter, expected) in rows {
         let mut snapshot = snapshot(&genesis);
         alter(&mut snapshot);
         assert_eq!(check(&good_plan(), &snapshot), Err(expected), "{what}");
     }
     let mut snapshot = snapshot(&genesis);
-    planned_before(&[(3600, "a"), (2000, "a"), (1000, "a")])(&mut snapshot);
+    with_earlier_plans(&[(3600, "a"), (2000, "a"), (1000, "a")])(&mut snapshot);
     assert_eq!(check(&good_plan(), &snapshot), Ok(()), "an hour has passed");
 }
 
@@ -329,8 +330,8 @@ fn a_plan_that_the_snapshot_does_not_allow_is_refused() {
 /// approvals. Each row breaks one condition.
 #[test]
 fn a_plan_above_low_risk_needs_its_witness_and_its_approvals() {
-    type Alter = fn(&mut Genesis, &mut Plan, &mut Vec<Finding>);
-    let rows: [(&str, Alter, Vec<PlanViolation>); 11] = [
+    type CaseMutation = fn(&mut Genesis, &mut Plan, &mut Vec<Finding>);
+    let rows: [(&str, CaseMutation, Vec<PlanViolation>); 11] = [
         ("good", |_, _, _| {}, vec![]),
         ("of another risk", |_, plan, _| plan.risk = Risk::Medium, vec![PlanViolation::Policy]),
         ("of low risk", |_, plan, _| plan.risk = Risk::Low, vec![PlanViolation::Policy]),
@@ -389,7 +390,7 @@ fn first_action_mut(genesis: &mut Genesis) -> &mut PolicyAction {
 
 #[test]
 fn a_plan_by_another_targets_policy_is_refused() {
-    let mut genesis = backlog();
+    let mut genesis = backlog_genesis();
     genesis.targets.push(target("other", POOL));
     genesis.policies[0].action.as_mut().expect("the policy acts").target = id("other");
     let plan = Plan { policy: Digest::of_value(&genesis.policies[0]), ..good_plan() };
@@ -422,7 +423,7 @@ fn a_plan_that_its_policys_controls_forbid_is_refused() {
         ("a new policy", PolicyControls::default(), 6, Err(vec![PlanViolation::Shadow])),
     ];
     for (what, controls, to, expected) in rows {
-        let mut genesis = backlog();
+        let mut genesis = backlog_genesis();
         genesis.policies[0].action.as_mut().expect("it acts").controls = controls;
         let mut plan = good_plan();
         plan.desired = slots(to);
@@ -484,12 +485,12 @@ fn a_plan_that_exceeds_its_policys_hourly_limits_is_refused() {
         ("failed four times", acting, none, 4, 6, Err(vec![PolicyBudget])),
     ];
     for (what, controls, moved, failures_in_a_row, to, expected) in rows {
-        let mut genesis = backlog();
+        let mut genesis = backlog_genesis();
         genesis.policies[0].action.as_mut().expect("it acts").controls = controls;
         let mut snapshot = snapshot(&genesis);
         for target in snapshot.targets.values_mut() {
             let logged = |(secs, from, to): &(u64, u32, u32)| {
-                recent(NOW.minus(Millis::from_secs(*secs)), "backlog", (slots(*from), slots(*to)))
+                recent_plan(NOW.minus(Millis::from_secs(*secs)), "backlog", (slots(*from), slots(*to)))
             };
             target.recent_plans = moved.iter().map(logged).collect();
             let record = TrackRecord { failures_in_a_row, ..TrackRecord::default() };
@@ -504,16 +505,16 @@ fn a_plan_that_exceeds_its_policys_hourly_limits_is_refused() {
 
 #[test]
 fn a_plan_from_a_state_that_the_metrics_contradict_is_refused() {
-    let genesis = backlog();
+    let genesis = backlog_genesis();
     let mut snapshot = snapshot(&genesis);
-    let contradiction = Contradiction { receipt: Digest::ZERO, seen: value(5), since: NOW };
+    let contradiction = Contradiction { receipt: Digest::ZERO, seen: point_interval(5), since: NOW };
     snapshot.targets.get_mut(&id("pool")).expect("it is there").contradiction = Some(contradiction);
     assert_eq!(check(&good_plan(), &snapshot), Err(vec![PlanViolation::Contradicted]));
 }
 
 #[test]
 fn a_plan_without_a_finding_is_refused() {
-    let (genesis, plan) = (backlog(), good_plan());
+    let (genesis, plan) = (backlog_genesis(), good_plan());
     let snapshot = snapshot(&genesis);
     let mut earlier = finding("backlog", Symptom::Threshold);
     earlier.window = WindowIndex::new(earlier.window.index() - 1);
@@ -533,7 +534,7 @@ fn a_plan_without_a_finding_is_refused() {
 
 #[test]
 fn a_plan_is_refused_while_its_policys_last_plan_awaits_evaluation() {
-    let genesis = backlog();
+    let genesis = backlog_genesis();
     for (by, expected) in [("backlog", Err(vec![PlanViolation::PolicyBudget])), ("other", Ok(()))] {
         let mut snapshot = snapshot(&genesis);
         for target in snapshot.targets.values_mut() {
@@ -545,7 +546,7 @@ fn a_plan_is_refused_while_its_policys_last_plan_awaits_evaluation() {
 
 #[test]
 fn a_rollback_must_undo_the_failed_plan() {
-    let genesis = backlog();
+    let genesis = backlog_genesis();
     let policy = Digest::of_value(&genesis.policies[0]);
     let failed = FailedPlan { policy, made: slots(3), back: slots(2) };
     let back = Plan { desired: slots(2), reason: PlanReason::Rollback, ..good_plan() };
@@ -562,14 +563,14 @@ fn a_rollback_must_undo_the_failed_plan() {
     ];
     for (what, failed, plan, holds) in rows {
         let mut snapshot = snapshot(&genesis);
-        planned_before(&[(10, "backlog")])(&mut snapshot);
+        with_earlier_plans(&[(10, "backlog")])(&mut snapshot);
         for target in snapshot.targets.values_mut() {
             target.failed.clone_from(&failed);
         }
         let expected = if holds { Ok(()) } else { Err(vec![PlanViolation::TakesBack]) };
         assert_eq!(check(&plan, &snapshot), expected, "{what}");
     }
-    let mut keeping = backlog();
+    let mut keeping = backlog_genesis();
     keeping.policies[0].action.as_mut().expect("it acts").controls.if_worse = IfWorse::Keep;
     let policy = Digest::of_value(&keeping.policies[0]);
     let plan = Plan { desired: slots(2), reason: PlanReason::Rollback, policy, ..good_plan() };

@@ -12,8 +12,9 @@ use super::{PlanningResult, plan};
 use crate::{
     ChangeLimit, HoldReason, PlanViolation, PolicyDecision, Precedence, QuietReason, ShadowReason, check,
     testing::{
-        self, NOW, POOL, SWITCH, SnapshotMutation, TASKS, backlog, finding, genesis, id, in_state, name,
-        owner, planned_before, policy, recent, snapshot, target, value, versions, witnessed_backlog,
+        self, NOW, POOL, SWITCH, SnapshotMutation, TASKS, backlog_genesis, finding, genesis, id, name, owner,
+        point_interval, policy, recent_plan, snapshot, target, version_choice_kind, with_earlier_plans,
+        with_targets_in_state, witnessed_backlog,
     },
 };
 use quorate_documents::{
@@ -50,16 +51,16 @@ fn decisions(planned: PlanningResult) -> Vec<PolicyDecision> {
     planned.report.policies.into_iter().map(|line| line.decision).collect()
 }
 
-fn held(why: HoldReason) -> PolicyDecision {
+fn held_decision(why: HoldReason) -> PolicyDecision {
     PolicyDecision::Held { why }
 }
 
-fn fired(from: DesiredState, to: DesiredState, limited_by: Option<ChangeLimit>) -> PolicyDecision {
+fn fired_decision(from: DesiredState, to: DesiredState, limited_by: Option<ChangeLimit>) -> PolicyDecision {
     PolicyDecision::Fired { target: id("pool"), from, to, limited_by }
 }
 
 /// Marks the pool's newest plan, made by the first policy, as having made things worse.
-fn has_failed(made: DesiredState, back: DesiredState) -> SnapshotMutation {
+fn mark_plan_as_failed(made: DesiredState, back: DesiredState) -> SnapshotMutation {
     Box::new(move |snapshot| {
         let policy = Digest::of_value(&snapshot.genesis.policies[0]);
         for target in snapshot.targets.values_mut() {
@@ -70,7 +71,7 @@ fn has_failed(made: DesiredState, back: DesiredState) -> SnapshotMutation {
 
 #[test]
 fn a_plan_is_complete_and_absolute() {
-    let genesis = backlog();
+    let genesis = backlog_genesis();
     let mut snapshot = snapshot(&genesis);
     let prev = Digest::of(b"the newest plan");
     let state = snapshot.targets.get_mut(&id("pool")).expect("the pool is there");
@@ -88,25 +89,25 @@ fn a_plan_is_complete_and_absolute() {
     assert_eq!(made.evidence, Digest::of_value(&(genesis.rules, &snapshot, findings.as_slice())));
     assert_eq!((made.verify.op, made.verify.value.value, made.verify.value.scale), (VerifyOp::AtMost, 5, 0));
     assert_eq!(made.verify.by, NOW.plus(Millis::from_secs(300)));
-    assert_eq!(decisions(planned), [fired(slots(3), slots(6), None)]);
+    assert_eq!(decisions(planned), [fired_decision(slots(3), slots(6), None)]);
 }
 
 #[test]
 fn nothing_is_planned_for_a_target_that_operators_have_stopped() {
-    let genesis = backlog();
+    let genesis = backlog_genesis();
     let mut snapshot = snapshot(&genesis);
     let by = vec!["ana".to_owned(), "bea".to_owned()];
     snapshot.stopped.insert(id("pool"), by.clone());
     let planned = plan(&snapshot, &[finding("backlog", Symptom::Threshold)]);
     assert_eq!(planned.plans, []);
-    let decision = held(HoldReason::Stopped { by });
+    let decision = held_decision(HoldReason::Stopped { by });
     assert_eq!(decision.to_string(), "held: the target is stopped by ana, bea");
     assert_eq!(decisions(planned), [decision]);
 }
 
 #[test]
 fn nothing_is_planned_or_rolled_back_while_the_metrics_contradict_the_agent() {
-    let genesis = backlog();
+    let genesis = backlog_genesis();
     for failed in [false, true] {
         let mut snapshot = snapshot(&genesis);
         let policy = Digest::of_value(&genesis.policies[0]);
@@ -114,18 +115,18 @@ fn nothing_is_planned_or_rolled_back_while_the_metrics_contradict_the_agent() {
         pool.failed = failed.then_some(FailedPlan { policy, made: slots(3), back: slots(4) });
         let findings = [finding("backlog", Symptom::Threshold)];
         assert_eq!(plan(&snapshot, &findings).plans.len(), 1);
-        let contradiction = Contradiction { receipt: Digest::ZERO, seen: value(5), since: NOW };
+        let contradiction = Contradiction { receipt: Digest::ZERO, seen: point_interval(5), since: NOW };
         snapshot.targets.get_mut(&id("pool")).expect("it is there").contradiction = Some(contradiction);
         let planned = plan(&snapshot, &findings);
         assert_eq!(planned.plans, []);
         let why = HoldReason::Contradicted { said: slots(3), seen: "5".to_owned(), since: NOW };
-        assert_eq!(decisions(planned), [held(why)]);
+        assert_eq!(decisions(planned), [held_decision(why)]);
     }
 }
 
 #[test]
 fn an_indicator_is_verified_in_the_direction_of_its_condition() {
-    let mut genesis = backlog();
+    let mut genesis = backlog_genesis();
     let mut verify = |condition| {
         genesis.policies[0].condition = condition;
         let planned = plan(&snapshot(&genesis), &[finding("backlog", Symptom::Absence)]);
@@ -172,28 +173,28 @@ fn a_policy_acts_only_on_its_own_proven_symptom() {
             "disputed",
             vec![finding("backlog", Symptom::Disputed)],
             Box::new(|_| {}),
-            held(HoldReason::Disputed),
+            held_decision(HoldReason::Disputed),
         ),
         (
             "unconfirmed",
             vec![finding("backlog", Symptom::Unconfirmed)],
             Box::new(|_| {}),
-            held(HoldReason::Unconfirmed),
+            held_decision(HoldReason::Unconfirmed),
         ),
         (
             "in a window that is not confirmed",
             vec![finding("backlog", Symptom::Threshold)],
             Box::new(|snapshot| snapshot.finality = Finality::Unconfirmed),
-            held(HoldReason::Unconfirmed),
+            held_decision(HoldReason::Unconfirmed),
         ),
         (
             "the snapshot lacks its target",
             vec![finding("backlog", Symptom::Threshold)],
             Box::new(|snapshot| snapshot.targets.clear()),
-            held(HoldReason::UnknownTarget),
+            held_decision(HoldReason::UnknownTarget),
         ),
     ];
-    let genesis = backlog();
+    let genesis = backlog_genesis();
     for (what, findings, alter, expected) in rows {
         let mut snapshot = snapshot(&genesis);
         alter(&mut snapshot);
@@ -203,7 +204,7 @@ fn a_policy_acts_only_on_its_own_proven_symptom() {
 
 #[test]
 fn an_absence_policy_reports_that_its_interval_is_not_learned() {
-    let mut genesis = backlog();
+    let mut genesis = backlog_genesis();
     genesis.policies[0].condition = Condition::Absence { after_milli_intervals: 1500 };
     let mut snapshot = snapshot(&genesis);
     snapshot.readings = vec![IndicatorReading::NoSamples { since: Some(NOW), learned_interval_ms: 0 }];
@@ -215,7 +216,7 @@ fn an_absence_policy_reports_that_its_interval_is_not_learned() {
 
 #[test]
 fn a_policy_without_an_action_produces_only_a_finding() {
-    let mut genesis = backlog();
+    let mut genesis = backlog_genesis();
     genesis.policies[0].action = None;
     let planned = plan(&snapshot(&genesis), &[finding("backlog", Symptom::Threshold)]);
     assert_eq!(decisions(planned), [PolicyDecision::Found]);
@@ -225,7 +226,7 @@ fn a_policy_without_an_action_produces_only_a_finding() {
 /// source. Each row has a change to the genesis, the witness's finding, and the expected decision.
 #[test]
 fn above_low_risk_a_policy_needs_findings_from_sources_of_two_owners() {
-    let fires = || fired(slots(3), slots(6), None);
+    let fires = || fired_decision(slots(3), slots(6), None);
     let unwitnessed = || PolicyDecision::Advised {
         target: id("pool"),
         from: slots(3),
@@ -233,7 +234,7 @@ fn above_low_risk_a_policy_needs_findings_from_sources_of_two_owners() {
         limited_by: None,
         why: ShadowReason::Unwitnessed,
     };
-    let waits = || held(HoldReason::Unwitnessed { by: "complaints".to_owned() });
+    let waits = || held_decision(HoldReason::Unwitnessed { by: "complaints".to_owned() });
     type Row = (&'static str, fn(&mut Genesis), Option<Symptom>, PolicyDecision);
     let rows: [Row; 7] = [
         ("both agree", |_| {}, Some(Symptom::Threshold), fires()),
@@ -267,7 +268,7 @@ fn above_low_risk_a_policy_needs_findings_from_sources_of_two_owners() {
                 action.controls.approvals.needed = 1;
             },
             Some(Symptom::Threshold),
-            held(HoldReason::Rejected { violations: vec![PlanViolation::Approvals] }),
+            held_decision(HoldReason::Rejected { violations: vec![PlanViolation::Approvals] }),
         ),
     ];
     for (what, alter, seen, expected) in rows {
@@ -292,40 +293,43 @@ fn a_plan_leaves_time_for_approvals_and_blocks_other_plans_that_need_approval() 
     assert_eq!(made.verify.by, NOW.plus(Millis::from_secs(600 + 300)), "it is judged after its approvals");
     let until = NOW.plus(Millis::from_secs(10));
     snapshot.awaiting.insert(id("pool"), until);
-    assert_eq!(decisions(plan(&snapshot, &findings))[0], held(HoldReason::Awaiting { until }));
+    assert_eq!(decisions(plan(&snapshot, &findings))[0], held_decision(HoldReason::Awaiting { until }));
     // A plan that needs no approval does not wait.
-    let quick = backlog();
+    let quick = backlog_genesis();
     let mut quick = testing::snapshot(&quick);
     quick.awaiting.insert(id("pool"), until);
-    assert_eq!(decisions(plan(&quick, &findings[..1])), [fired(slots(3), slots(6), None)]);
+    assert_eq!(decisions(plan(&quick, &findings[..1])), [fired_decision(slots(3), slots(6), None)]);
 }
 
 /// The policy's cooldown is 300 s, the target's is 60 s, and the target gets 3 plans per hour.
 #[test]
 fn cooldowns_and_hourly_limits_delay_plans() {
     let in_secs = |secs| NOW.plus(Millis::from_secs(secs));
-    let fires = fired(slots(3), slots(6), None);
+    let fires = fired_decision(slots(3), slots(6), None);
     let rows: [(&'static [(u64, &'static str)], PolicyDecision); 9] = [
         (&[(300, "backlog")], fires.clone()),
-        (&[(299, "backlog")], held(HoldReason::PolicyCooldown { until: in_secs(1) })),
-        (&[(900, "backlog"), (100, "backlog")], held(HoldReason::PolicyCooldown { until: in_secs(200) })),
+        (&[(299, "backlog")], held_decision(HoldReason::PolicyCooldown { until: in_secs(1) })),
+        (
+            &[(900, "backlog"), (100, "backlog")],
+            held_decision(HoldReason::PolicyCooldown { until: in_secs(200) }),
+        ),
         (&[(60, "other")], fires.clone()),
-        (&[(59, "other")], held(HoldReason::TargetCooldown { until: in_secs(1) })),
+        (&[(59, "other")], held_decision(HoldReason::TargetCooldown { until: in_secs(1) })),
         (&[(1000, "other"), (900, "other")], fires.clone()),
         (
             &[(3000, "other"), (2000, "other"), (1000, "other")],
-            held(HoldReason::PlansPerHour { until: Some(in_secs(600)) }),
+            held_decision(HoldReason::PlansPerHour { until: Some(in_secs(600)) }),
         ),
         (
             &[(3000, "a"), (2500, "a"), (2000, "a"), (1000, "a")],
-            held(HoldReason::PlansPerHour { until: Some(in_secs(1100)) }),
+            held_decision(HoldReason::PlansPerHour { until: Some(in_secs(1100)) }),
         ),
         (&[(3600, "other"), (2000, "other"), (1000, "other")], fires),
     ];
-    let genesis = backlog();
+    let genesis = backlog_genesis();
     for (before, expected) in rows {
         let mut snapshot = snapshot(&genesis);
-        planned_before(before)(&mut snapshot);
+        with_earlier_plans(before)(&mut snapshot);
         let planned = plan(&snapshot, &[finding("backlog", Symptom::Threshold)]);
         assert_eq!(decisions(planned), [expected], "{before:?}");
     }
@@ -333,10 +337,10 @@ fn cooldowns_and_hourly_limits_delay_plans() {
 
 #[test]
 fn a_target_with_zero_plans_per_hour_gets_no_plan() {
-    let mut genesis = backlog();
+    let mut genesis = backlog_genesis();
     genesis.targets[0].plans_per_hour = 0;
     let planned = plan(&snapshot(&genesis), &[finding("backlog", Symptom::Threshold)]);
-    assert_eq!(decisions(planned), [held(HoldReason::PlansPerHour { until: None })]);
+    assert_eq!(decisions(planned), [held_decision(HoldReason::PlansPerHour { until: None })]);
 }
 
 #[test]
@@ -356,9 +360,9 @@ fn the_first_policy_that_plans_claims_the_target() {
     assert_eq!(
         decisions(planned)[..3],
         [
-            held(HoldReason::Noop),
-            fired(slots(3), slots(4), None),
-            held(HoldReason::TargetTaken {
+            held_decision(HoldReason::Noop),
+            fired_decision(slots(3), slots(4), None),
+            held_decision(HoldReason::TargetTaken {
                 by: "first".to_owned(),
                 wanted: slots(5),
                 because: Precedence::StandsFirst,
@@ -369,16 +373,19 @@ fn the_first_policy_that_plans_claims_the_target() {
 
 #[test]
 fn a_plan_that_the_checker_refuses_appears_in_the_report() {
-    let mut genesis = backlog();
+    let mut genesis = backlog_genesis();
     genesis.policies[0].action.as_mut().expect("the policy acts").expiry = Millis::ZERO;
     let planned = plan(&snapshot(&genesis), &[finding("backlog", Symptom::Threshold)]);
     assert_eq!(planned.plans, []);
-    assert_eq!(decisions(planned), [held(HoldReason::Rejected { violations: vec![PlanViolation::Expiry] })]);
+    assert_eq!(
+        decisions(planned),
+        [held_decision(HoldReason::Rejected { violations: vec![PlanViolation::Expiry] })]
+    );
 }
 
 #[test]
-fn a_threshold_that_no_document_can_carry_makes_no_plan() {
-    let mut genesis = backlog();
+fn a_threshold_with_too_many_digits_to_encode_produces_no_plan() {
+    let mut genesis = backlog_genesis();
     genesis.policies[0].condition = Condition::Threshold {
         side: quorate_documents::policy::ThresholdSide::Above,
         enter: Quantity::from_nanos(i128::MAX),
@@ -386,18 +393,18 @@ fn a_threshold_that_no_document_can_carry_makes_no_plan() {
         hold: Millis::ZERO,
     };
     let planned = plan(&snapshot(&genesis), &[finding("backlog", Symptom::Threshold)]);
-    assert_eq!(decisions(planned), [held(HoldReason::Unrepresentable)]);
+    assert_eq!(decisions(planned), [held_decision(HoldReason::Unrepresentable)]);
 }
 
-fn advised(from: DesiredState, to: DesiredState, limited_by: Option<ChangeLimit>) -> PolicyDecision {
+fn shadow_decision(from: DesiredState, to: DesiredState, limited_by: Option<ChangeLimit>) -> PolicyDecision {
     PolicyDecision::Advised { target: id("pool"), from, to, limited_by, why: ShadowReason::Mode }
 }
 
 /// Each row has the shadow-mode plan that awaits evaluation, and whether a new one is issued. The policy
 /// would go from 3 slots to 6.
 #[test]
-fn new_advice_is_issued_only_if_it_differs_from_the_pending_advice() {
-    let mut genesis = backlog();
+fn a_new_shadow_plan_is_issued_only_if_it_differs_from_the_pending_one() {
+    let mut genesis = backlog_genesis();
     genesis.policies[0].action.as_mut().expect("it acts").controls = PolicyControls::default();
     let rows = [
         (None, true),
@@ -423,7 +430,7 @@ fn new_advice_is_issued_only_if_it_differs_from_the_pending_advice() {
         assert_eq!((planned.plans.len(), planned.bundle.is_some()), (0, is_new), "{says:?}");
         let advised_plan = planned.advice.get("backlog").map(Advice::plan);
         assert_eq!(advised_plan.map(|plan| plan.desired), is_new.then_some(slots(6)), "{says:?}");
-        assert_eq!(decisions(planned), [advised(slots(3), slots(6), None)]);
+        assert_eq!(decisions(planned), [shadow_decision(slots(3), slots(6), None)]);
     }
 }
 
@@ -436,25 +443,35 @@ fn a_policys_controls_limit_its_plans() {
     // Each row has the requested change from 3 slots (bounds 2 to 10, maximum step 4), the controls, and the
     // expected decision.
     let rows = [
-        ("shadow advises", add(3), shadow, advised(slots(3), slots(6), None)),
-        ("advice is clamped", set(9), shadow, advised(slots(3), slots(7), Some(ChangeLimit::TargetStep))),
+        ("shadow advises", add(3), shadow, shadow_decision(slots(3), slots(6), None)),
+        (
+            "advice is clamped",
+            set(9),
+            shadow,
+            shadow_decision(slots(3), slots(7), Some(ChangeLimit::TargetStep)),
+        ),
         (
             "its own step",
             set(9),
             PolicyControls { max_step: Some(2), ..acting },
-            fired(slots(3), slots(5), Some(ChangeLimit::PolicyStep)),
+            fired_decision(slots(3), slots(5), Some(ChangeLimit::PolicyStep)),
         ),
         (
             "the target's step still applies",
             set(9),
             PolicyControls { max_step: Some(9), ..acting },
-            fired(slots(3), slots(7), Some(ChangeLimit::TargetStep)),
+            fired_decision(slots(3), slots(7), Some(ChangeLimit::TargetStep)),
         ),
-        ("paused up", add(1), up, held(HoldReason::UpPaused)),
-        ("paused up, goes down", add(-1), up, fired(slots(3), slots(2), None)),
-        ("paused down", set(2), down, held(HoldReason::DownPaused)),
-        ("paused down, goes up", set(4), down, fired(slots(3), slots(4), None)),
-        ("shadow and paused", add(1), PolicyControls { up: PAUSED, ..shadow }, held(HoldReason::UpPaused)),
+        ("paused up", add(1), up, held_decision(HoldReason::UpPaused)),
+        ("paused up, goes down", add(-1), up, fired_decision(slots(3), slots(2), None)),
+        ("paused down", set(2), down, held_decision(HoldReason::DownPaused)),
+        ("paused down, goes up", set(4), down, fired_decision(slots(3), slots(4), None)),
+        (
+            "shadow and paused",
+            add(1),
+            PolicyControls { up: PAUSED, ..shadow },
+            held_decision(HoldReason::UpPaused),
+        ),
     ];
     for (what, change, controls, expected) in rows {
         let mut genesis = genesis(vec![target("pool", POOL)], vec![policy("backlog", "pool", change)]);
@@ -476,10 +493,13 @@ fn a_shadow_policy_claims_no_target_and_stays_within_its_limits() {
     genesis.policies[0].action.as_mut().expect("it acts").controls = PolicyControls::default();
     let findings = ["first", "second"].map(|name| finding(name, Symptom::Threshold));
     let planned = plan(&snapshot(&genesis), &findings);
-    let expected = [advised(slots(3), slots(4), None), fired(slots(3), slots(5), None)];
+    let expected = [shadow_decision(slots(3), slots(4), None), fired_decision(slots(3), slots(5), None)];
     assert_eq!(decisions(planned), expected);
     // A plan that violates any invariant besides the shadow one does not become advice.
     genesis.policies[0].action.as_mut().expect("it acts").expiry = Millis::ZERO;
     let planned = plan(&snapshot(&genesis), &findings);
-    assert_eq!(decisions(planned)[0], held(HoldReason::Rejected { violations: vec![PlanViolation::Expiry] }));
+    assert_eq!(
+        decisions(planned)[0],
+        held_decision(HoldReason::Rejected { violations: vec![PlanViolation::Expiry] })
+    );
 }

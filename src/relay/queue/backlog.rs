@@ -11,7 +11,7 @@ use std::{
 
 use super::{
     clients::QueueClient,
-    segment::{BodyLocation, Segment, first_of},
+    segment::{BodyLocation, Segment, find_first_sequence},
     stats::{ClientProgress, DroppedBodies, Lag},
 };
 use quorate_types::UnixMillis;
@@ -106,7 +106,7 @@ impl ReplicaBacklog {
                 let from = from(client);
                 let (bodies, bytes) = segment.count_from(client, from);
                 let backlog = sender.backlogs.entry(client.clone()).or_insert_with(|| {
-                    let first = first_of(segments, client, from);
+                    let first = find_first_sequence(segments, client, from);
                     ClientBacklog { from: first.unwrap_or(from), ..ClientBacklog::default() }
                 });
                 backlog.bodies += bodies;
@@ -153,7 +153,8 @@ impl ReplicaBacklog {
         if !backlog.returned.remove(&sequence) {
             backlog.bodies -= 1;
             backlog.bytes = backlog.bytes.saturating_sub(bytes);
-            let next = if backlog.bodies > 0 { first_of(segments, client, sequence + 1) } else { None };
+            let next =
+                if backlog.bodies > 0 { find_first_sequence(segments, client, sequence + 1) } else { None };
             backlog.from = next.unwrap_or(sequence + 1);
         }
         match in_hand {
@@ -251,7 +252,7 @@ impl ReplicaBacklog {
                 backlog.lost += bodies;
                 backlog.bodies = backlog.bodies.saturating_sub(bodies);
                 backlog.bytes = backlog.bytes.saturating_sub(bytes);
-                backlog.from = first_of(segments, client, backlog.from).unwrap_or(gone.last + 1);
+                backlog.from = find_first_sequence(segments, client, backlog.from).unwrap_or(gone.last + 1);
             }
             while let Some(returned) = backlog.returned.range(gone.first..=gone.last).next().copied() {
                 backlog.returned.remove(&returned);

@@ -78,7 +78,7 @@ impl<D: Disk> RelayQueue<D> {
     fn rewrite_needed_bodies(&mut self, number: u64, large: &BTreeSet<QueueClient>) -> Result<(), DiskError> {
         let mut staged = WriteBatch { is_rewrite: true, ..WriteBatch::default() };
         let mut renumbered: Vec<(PreservedBody, BodyLocation)> = Vec::new();
-        for spared in self.needed_in(number, large) {
+        for spared in self.bodies_to_preserve(number, large) {
             // An unreadable body is dropped and counted with its segment.
             let Ok((_, Some((at, kept)))) = self.read_body(&spared.client, spared.sequence) else {
                 continue;
@@ -95,18 +95,18 @@ impl<D: Disk> RelayQueue<D> {
         }
         let moved = renumbered.iter().map(|(spared, _)| spared.sequence).collect();
         if let Some(segment) = self.segments.iter_mut().find(|segment| segment.number == number) {
-            segment.forget(&moved);
+            segment.remove_moved_bodies(&moved);
         }
         Ok(())
     }
 
-    fn needed_in(&self, number: u64, large: &BTreeSet<QueueClient>) -> Vec<PreservedBody> {
+    fn bodies_to_preserve(&self, number: u64, large: &BTreeSet<QueueClient>) -> Vec<PreservedBody> {
         let Some(segment) = self.segments.iter().find(|segment| segment.number == number) else {
             return Vec::new();
         };
         let mut needed = Vec::new();
         for client in segment.parts.keys().filter(|client| !large.contains(client)) {
-            for (sequence, is_again) in segment.numbers_of(client) {
+            for (sequence, is_again) in segment.sequence_numbers(client) {
                 let replicas = self.replicas.iter().enumerate();
                 let needing = replicas.filter(|(_, sender)| sender.needs(client, sequence, is_again));
                 let replicas: Vec<usize> = needing.map(|(sender, _)| sender).collect();

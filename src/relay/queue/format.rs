@@ -227,12 +227,12 @@ impl<'a> RecordScanner<'a> {
     }
 
     /// Returns the offset of the next item.
-    pub(super) const fn at(&self) -> usize {
+    pub(super) const fn offset(&self) -> usize {
         self.at
     }
 
     /// Returns the record at the current offset, if it is complete and valid.
-    pub(super) fn record(&self) -> Option<QueueRecord<'a>> {
+    pub(super) fn current_record(&self) -> Option<QueueRecord<'a>> {
         let rest = &self.bytes[self.at..];
         let head = QueueRecordHeader::decode(rest, self.salt)?;
         let payload = rest.get(RECORD_HEAD_BYTES..head.record_bytes())?;
@@ -248,7 +248,7 @@ impl<'a> Iterator for RecordScanner<'a> {
         if self.at == self.bytes.len() {
             return None;
         }
-        if let Some(record) = self.record() {
+        if let Some(record) = self.current_record() {
             self.at += record.head.record_bytes();
             return Some(ScanItem::Record(record));
         }

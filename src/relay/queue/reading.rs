@@ -49,13 +49,13 @@ pub struct TakeLimits {
 
 /// A cache of the most recently read bytes. They are durable, so they never change.
 #[derive(Debug, Default)]
-pub(super) struct Chunk {
+pub(super) struct ReadAheadCache {
     segment: u64,
     offset: u64,
     bytes: Vec<u8>,
 }
 
-impl Chunk {
+impl ReadAheadCache {
     fn get(&self, segment: u64, offset: u64, bytes: u64) -> Option<&[u8]> {
         let start = usize::try_from(offset.checked_sub(self.offset)?).ok()?;
         let end = start.checked_add(usize::try_from(bytes).ok()?)?;
@@ -104,7 +104,7 @@ impl<D: Disk> RelayQueue<D> {
             };
             let at = fresh.as_ref().map(|(at, _)| *at);
             sender.advance(&self.segments, &client, (sequence, record_bytes), at);
-            self.note_moved_cursors();
+            self.mark_cursors_moved();
             if let Some((at, kept)) = fresh {
                 taken_bytes += kept.body.len() as u64;
                 if let Some(left) = left.get_mut(&client) {
@@ -131,8 +131,10 @@ impl<D: Disk> RelayQueue<D> {
         if self.chunk.get(number, offset, bytes).is_none() {
             self.read_chunk(number, offset, bytes, end)?;
         }
-        let record =
-            self.chunk.get(number, offset, bytes).and_then(|bytes| RecordScanner::new(bytes, &salt).record());
+        let record = self
+            .chunk
+            .get(number, offset, bytes)
+            .and_then(|bytes| RecordScanner::new(bytes, &salt).current_record());
         let body = record.and_then(|QueueRecord { head, payload }| {
             let is_it = head.kind == RecordKind::Body && head.sequence == sequence;
             let kept = borsh::from_slice::<QueuedRequest>(payload).ok().filter(|_| is_it)?;
@@ -150,7 +152,7 @@ impl<D: Disk> RelayQueue<D> {
         let read = self.disk.read(&file, offset, length(ahead));
         let error = match read.or_else(|_| self.disk.read(&file, offset, length(bytes))) {
             Ok(bytes) => {
-                self.chunk = Chunk { segment, offset, bytes };
+                self.chunk = ReadAheadCache { segment, offset, bytes };
                 return Ok(());
             }
             Err(error) => error,
@@ -168,17 +170,17 @@ impl<D: Disk> RelayQueue<D> {
         let start = offset / PIECE_BYTES * PIECE_BYTES;
         let stop = (offset + bytes).next_multiple_of(PIECE_BYTES).min(end);
         let pieces = read_pieces(&self.disk, &file, start, length(stop - start));
-        if !pieces.is_any_read && !self.reads_any_header() {
+        if !pieces.is_any_read && !self.can_read_any_header() {
             return Err(error);
         }
         self.unreadable = pieces.damage.last().cloned().or(self.unreadable.take());
-        self.chunk = Chunk { segment, offset: start, bytes: pieces.bytes };
+        self.chunk = ReadAheadCache { segment, offset: start, bytes: pieces.bytes };
         Ok(())
     }
 
     /// Returns whether any segment header is readable. If none is, the disk counts as unavailable and no data
     /// is skipped.
-    fn reads_any_header(&self) -> bool {
+    fn can_read_any_header(&self) -> bool {
         let reads = |segment: &Segment| self.disk.read(&file_name(segment.number), 0, SEGMENT_HEADER_BYTES);
         self.segments.iter().any(|segment| reads(segment).is_ok())
     }

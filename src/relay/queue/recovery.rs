@@ -68,7 +68,7 @@ pub enum QueueOpenError {
 
 /// The state recovered from the queue's files.
 #[derive(Debug, Default)]
-pub(super) struct Contents {
+pub(super) struct RecoveredQueueState {
     /// The segments, oldest first.
     pub(super) segments: Vec<Segment>,
     /// The sequence number of each replica's first body without a final delivery outcome.
@@ -107,7 +107,7 @@ struct ReadSummary {
 }
 
 impl ReadSummary {
-    fn note(&mut self, any: bool, error: Option<DiskError>) {
+    fn record_read(&mut self, any: bool, error: Option<DiskError>) {
         self.any |= any;
         self.error = self.error.take().or(error);
     }
@@ -119,16 +119,16 @@ pub(super) fn file_name(segment: u64) -> String {
 }
 
 /// Reads all segments in order.
-pub(super) fn read_all<D: Disk>(disk: &D) -> Result<Contents, QueueOpenError> {
+pub(super) fn read_all<D: Disk>(disk: &D) -> Result<RecoveredQueueState, QueueOpenError> {
     let numbers = segment_numbers(disk)?;
-    let mut contents = Contents { next: 1, ..Contents::default() };
+    let mut contents = RecoveredQueueState { next: 1, ..RecoveredQueueState::default() };
     let mut headers = Vec::new();
     for number in numbers {
         let file = file_name(number);
         let header_bytes = disk.len(&file)?.min(SEGMENT_HEADER_BYTES as u64);
         let bytes = usize::try_from(header_bytes).expect("a header is short");
         let pieces = read_pieces(disk, &file, 0, bytes);
-        contents.reads.note(pieces.is_any_read, pieces.error);
+        contents.reads.record_read(pieces.is_any_read, pieces.error);
         let header = match QueueSegmentHeader::decode(&pieces.bytes) {
             Ok(header) => Some(header),
             Err(HeaderError::Malformed) => None,
@@ -149,7 +149,7 @@ pub(super) fn read_all<D: Disk>(disk: &D) -> Result<Contents, QueueOpenError> {
     Ok(contents)
 }
 
-impl Contents {
+impl RecoveredQueueState {
     fn read_segment<D: Disk>(
         &mut self,
         disk: &D,
@@ -170,7 +170,7 @@ impl Contents {
         let whole = usize::try_from(length.min(longest)).expect("a segment fits into memory");
         let pieces = read_pieces(disk, &file, 0, whole);
         let is_damaged = pieces.error.is_some();
-        self.reads.note(pieces.is_any_read, pieces.error);
+        self.reads.record_read(pieces.is_any_read, pieces.error);
         if length > longest {
             self.record_damage(&file, longest, length - longest);
         }
@@ -202,7 +202,7 @@ impl Contents {
         // Invalid ranges that are not yet classified as damage or as a torn write.
         let mut open: Vec<(u64, u64)> = Vec::new();
         loop {
-            let offset = (SEGMENT_HEADER_BYTES + walk.at()) as u64;
+            let offset = (SEGMENT_HEADER_BYTES + walk.offset()) as u64;
             match walk.next() {
                 Some(ScanItem::Record(record)) => {
                     for (offset, bytes) in open.drain(..) {
@@ -211,7 +211,7 @@ impl Contents {
                         segment.current_client = QueueClient::default();
                     }
                     self.apply_record(&record, offset, &mut segment);
-                    segment.end = (SEGMENT_HEADER_BYTES + walk.at()) as u64;
+                    segment.end = (SEGMENT_HEADER_BYTES + walk.offset()) as u64;
                 }
                 Some(ScanItem::Damaged { bytes } | ScanItem::Tail { bytes }) => {
                     open.push((offset, bytes as u64));
@@ -270,7 +270,7 @@ impl Contents {
 
     /// Returns the sequence number of the first body of `client` that `replica` still needs, given that
     /// replica's overall `cursor`.
-    pub(super) fn cursor_of(&self, replica: &str, client: &QueueClient, cursor: u64) -> u64 {
+    pub(super) fn client_cursor(&self, replica: &str, client: &QueueClient, cursor: u64) -> u64 {
         let ahead = self.ahead.get(&(replica.to_owned(), client.clone()));
         ahead.copied().unwrap_or(cursor).max(cursor)
     }
@@ -286,7 +286,7 @@ impl Contents {
     }
 
     /// Returns the number of lost bodies at or after `cursor`.
-    pub(super) fn lost_from(&self, cursor: u64) -> u64 {
+    pub(super) fn count_lost_from(&self, cursor: u64) -> u64 {
         let common = |(from, to): (u64, u64), (start, end): (u64, u64)| {
             to.min(end).saturating_sub(from.max(start).max(cursor))
         };

@@ -131,7 +131,7 @@ impl Segment {
 
     /// Returns the sequence number of a client's first body at or after `from`, excluding bodies copied from
     /// an evicted segment.
-    fn first_of(&self, client: &QueueClient, from: u64) -> Option<u64> {
+    fn first_sequence_from(&self, client: &QueueClient, from: u64) -> Option<u64> {
         self.from(client, from).next().map(|spot| self.first + u64::from(spot.number))
     }
 
@@ -156,7 +156,7 @@ impl Segment {
     }
 
     /// Removes the index entries of bodies that were copied to another segment.
-    pub(super) fn forget(&mut self, moved: &BTreeSet<u64>) {
+    pub(super) fn remove_moved_bodies(&mut self, moved: &BTreeSet<u64>) {
         let stays = |spot: &BodyIndexEntry| !moved.contains(&(self.first + u64::from(spot.number)));
         for part in self.parts.values_mut() {
             part.entries.retain(stays);
@@ -174,7 +174,7 @@ impl Segment {
 
     /// Returns the sorted sequence numbers of a client's bodies, each with whether the body was copied from
     /// an evicted segment.
-    pub(super) fn numbers_of(&self, client: &QueueClient) -> Vec<(u64, bool)> {
+    pub(super) fn sequence_numbers(&self, client: &QueueClient) -> Vec<(u64, bool)> {
         let Some(part) = self.parts.get(client) else { return Vec::new() };
         let numbered =
             |is_again| move |spot: &BodyIndexEntry| (self.first + u64::from(spot.number), is_again);
@@ -186,7 +186,11 @@ impl Segment {
 }
 
 /// Returns the sequence number of a client's first body at or after `from`, across all segments.
-pub(super) fn first_of(segments: &VecDeque<Segment>, client: &QueueClient, from: u64) -> Option<u64> {
+pub(super) fn find_first_sequence(
+    segments: &VecDeque<Segment>,
+    client: &QueueClient,
+    from: u64,
+) -> Option<u64> {
     let start = segments.partition_point(|segment| segment.last < from);
-    segments.range(start..).find_map(|segment| segment.first_of(client, from))
+    segments.range(start..).find_map(|segment| segment.first_sequence_from(client, from))
 }

@@ -11,8 +11,8 @@ use super::{
     format::{
         Note, ProgressNote, QueueSegmentHeader, QueuedRequest, RecordKind, ReplicaCursor, encode_record,
     },
-    reading::Chunk,
-    recovery::{Contents, DamagedRange, QueueOpenError, QueueRecovery, file_name, read_all},
+    reading::ReadAheadCache,
+    recovery::{DamagedRange, QueueOpenError, QueueRecovery, RecoveredQueueState, file_name, read_all},
     segment::{BodyLocation, Segment},
     stats::{ClientProgress, DeliveryOutcome, DroppedBodies, QueueStatus, ReplicaQueueStatus},
 };
@@ -62,7 +62,7 @@ pub struct RelayQueue<D> {
     pub(super) segments: VecDeque<Segment>,
     pub(super) replicas: Vec<ReplicaBacklog>,
     clients: ClientSlots,
-    pub(super) chunk: Chunk,
+    pub(super) chunk: ReadAheadCache,
     /// The sequence number of the next body.
     next: u64,
     /// The sequence number of the newest durable body.
@@ -95,7 +95,7 @@ impl<D: Disk> RelayQueue<D> {
         let mut recovery = contents.report.clone();
         let forgotten = contents.cursors.iter().filter(|(name, _)| !config.replicas.contains(name));
         recovery.forgotten = forgotten
-            .map(|(name, next)| (name.clone(), bodies_from(&contents.segments, *next)))
+            .map(|(name, next)| (name.clone(), count_bodies_from(&contents.segments, *next)))
             .filter(|(_, bodies)| *bodies > 0)
             .collect();
         let mut queue = Self {
@@ -106,7 +106,7 @@ impl<D: Disk> RelayQueue<D> {
             segments: std::mem::take(&mut contents.segments).into(),
             replicas: Vec::new(),
             clients: ClientSlots::new(config.max_age),
-            chunk: Chunk::default(),
+            chunk: ReadAheadCache::default(),
             disk,
             config,
             cursors_moved: false,
@@ -124,12 +124,12 @@ impl<D: Disk> RelayQueue<D> {
             }
         }
         for name in queue.config.replicas.clone() {
-            let sender = queue.resume(&name, &contents);
+            let sender = queue.restore_backlog(&name, &contents);
             queue.replicas.push(sender);
         }
         recovery.lost_bodies = queue.replicas.iter().map(|sender| sender.dropped.damage).max().unwrap_or(0);
         if let Err(error) = queue.create_segment(MIN_FREE_BYTES) {
-            queue.fail(error);
+            queue.mark_unwritable(error);
         }
         recovery.waiting =
             queue.replicas.iter().map(|sender| sender.lag(&queue.segments).bodies).max().unwrap_or(0);
@@ -146,7 +146,7 @@ impl<D: Disk> RelayQueue<D> {
         if let Some(error) = &self.broken {
             return Err(error.clone());
         }
-        self.write(bodies, now).map_err(|error| self.fail(error))
+        self.write(bodies, now).map_err(|error| self.mark_unwritable(error))
     }
 
     /// Returns whether commits are rejected because an earlier write failed.
@@ -166,7 +166,7 @@ impl<D: Disk> RelayQueue<D> {
             DeliveryOutcome::Refused => sender.refused += 1,
             DeliveryOutcome::TooOld => sender.dropped.age += 1,
         }
-        self.note_moved_cursors();
+        self.mark_cursors_moved();
     }
 
     /// Requeues bodies that a sender took. They are handed out again on their client's next turn.
@@ -237,7 +237,7 @@ impl<D: Disk> RelayQueue<D> {
 
     /// Returns the sequence number of the newest durable body. Senders wait for it to increase.
     #[must_use]
-    pub const fn durable(&self) -> u64 {
+    pub const fn newest_durable_sequence(&self) -> u64 {
         self.durable
     }
 
@@ -245,7 +245,7 @@ impl<D: Disk> RelayQueue<D> {
         self.config.max_age
     }
 
-    pub(super) fn note_moved_cursors(&mut self) {
+    pub(super) fn mark_cursors_moved(&mut self) {
         (self.cursors_moved, self.progress_moved) = (true, true);
     }
 
@@ -275,7 +275,7 @@ impl<D: Disk> RelayQueue<D> {
             );
         }
         if (self.progress_moved && bodies.is_empty()) || self.is_gap_new {
-            self.note_progress(&mut staged.bytes, now);
+            self.encode_progress_note(&mut staged.bytes, now);
         }
         self.append(staged)?;
         if std::mem::take(&mut self.cursors_moved) {
@@ -295,18 +295,19 @@ impl<D: Disk> RelayQueue<D> {
     ) -> Result<(), DiskError> {
         let mut record = Vec::new();
         encode_record(&mut record, RecordKind::Body, self.next, at, body, &self.salt);
-        let is_begun = self.current().bodies > 0 || !staged.bodies.is_empty();
-        let end = self.current().end + staged.bytes.len() as u64 + record.len() as u64;
+        let is_begun = self.current_segment().bodies > 0 || !staged.bodies.is_empty();
+        let end = self.current_segment().end + staged.bytes.len() as u64 + record.len() as u64;
         if is_begun && end > self.segment_bytes() {
             let next = WriteBatch { is_rewrite: staged.is_rewrite, ..WriteBatch::default() };
             self.append(std::mem::replace(staged, next))?;
             self.create_segment(0)?;
         }
-        let before = staged.bodies.last().map_or(&self.current().current_client, |(client, _)| client);
+        let before =
+            staged.bodies.last().map_or(&self.current_segment().current_client, |(client, _)| client);
         if *before != client {
             Note::Speaker(client.clone()).encode(&mut staged.bytes, self.next, at, &self.salt);
         }
-        let offset = self.current().end + staged.bytes.len() as u64;
+        let offset = self.current_segment().end + staged.bytes.len() as u64;
         let located = BodyLocation { sequence: self.next, offset, bytes: record.len() as u64, at };
         staged.bytes.append(&mut record);
         staged.bodies.push((client, located));
@@ -314,7 +315,7 @@ impl<D: Disk> RelayQueue<D> {
         Ok(())
     }
 
-    fn current(&self) -> &Segment {
+    fn current_segment(&self) -> &Segment {
         self.segments.back().expect("a writable queue has an open segment")
     }
 
@@ -330,7 +331,7 @@ impl<D: Disk> RelayQueue<D> {
         {
             self.drop_segment(0, |dropped| &mut dropped.bytes);
         }
-        let file = file_name(self.current().number);
+        let file = file_name(self.current_segment().number);
         self.disk.append(&file, &bytes)?;
         self.disk.sync(&file)?;
         let current = self.segments.back_mut().expect("the current segment exists");
@@ -364,12 +365,12 @@ impl<D: Disk> RelayQueue<D> {
             &self.cursors(),
             &self.salt,
         );
-        self.note_progress(&mut bytes, UnixMillis::ZERO);
+        self.encode_progress_note(&mut bytes, UnixMillis::ZERO);
         let end = bytes.len() as u64;
         bytes.resize(bytes.len() + capacity, 0);
         let file = file_name(number);
         self.disk.create(&file)?;
-        let written = self.write_new(&file, &bytes, end);
+        let written = self.write_new_segment(&file, &bytes, end);
         if written.is_err() {
             // The file holds no bodies, so it is harmless if the removal fails.
             let _ = self.disk.remove(&file);
@@ -386,7 +387,7 @@ impl<D: Disk> RelayQueue<D> {
         Ok(())
     }
 
-    fn write_new(&mut self, file: &str, bytes: &[u8], end: u64) -> Result<(), DiskError> {
+    fn write_new_segment(&mut self, file: &str, bytes: &[u8], end: u64) -> Result<(), DiskError> {
         self.disk.append(file, bytes)?;
         self.disk.sync(file)?;
         if end < bytes.len() as u64 {
@@ -407,7 +408,7 @@ impl<D: Disk> RelayQueue<D> {
 
     /// Appends a record of per-client delivery progress to `bytes` (RELAY-14), unless the replicas' cursors
     /// already capture all progress.
-    fn note_progress(&mut self, bytes: &mut Vec<u8>, now: UnixMillis) {
+    fn encode_progress_note(&mut self, bytes: &mut Vec<u8>, now: UnixMillis) {
         let end = self.durable + 1;
         let ahead = |sender: &ReplicaBacklog| {
             let (name, cursor) = (sender.name.clone(), sender.cursor(end));
@@ -431,7 +432,7 @@ impl<D: Disk> RelayQueue<D> {
     }
 
     /// Marks the queue as unwritable, and truncates the current segment to its durable length (RELAY-6).
-    fn fail(&mut self, error: DiskError) -> DiskError {
+    fn mark_unwritable(&mut self, error: DiskError) -> DiskError {
         self.failures += 1;
         if let Some(current) = self.segments.back() {
             // If truncation fails, the leftover data is either complete records of unacknowledged bodies or
@@ -449,7 +450,7 @@ impl<D: Disk> RelayQueue<D> {
             let lost = sender.drop_segment_bodies(&self.segments, &gone);
             *counter(&mut sender.dropped) += lost;
         }
-        self.note_moved_cursors();
+        self.mark_cursors_moved();
     }
 
     /// Removes the segments that every replica has passed. The cursors must already be durable, so that
@@ -474,18 +475,18 @@ impl<D: Disk> RelayQueue<D> {
     }
 
     /// Restores a replica's delivery state from the recovered cursors (RELAY-9).
-    fn resume(&self, name: &str, contents: &Contents) -> ReplicaBacklog {
+    fn restore_backlog(&self, name: &str, contents: &RecoveredQueueState) -> ReplicaBacklog {
         let first = self.segments.front().map_or(self.next, |segment| segment.first);
         let cursor = contents.cursors.get(name).copied().unwrap_or(first).max(first);
-        let from = |client: &QueueClient| contents.cursor_of(name, client, cursor);
+        let from = |client: &QueueClient| contents.client_cursor(name, client, cursor);
         let mut sender = ReplicaBacklog::new(name.to_owned(), &self.segments, from);
-        sender.dropped.damage = contents.lost_from(cursor);
+        sender.dropped.damage = contents.count_lost_from(cursor);
         sender
     }
 }
 
 /// Truncates a torn write (RELAY-7), and syncs all recovered data (RELAY-8).
-fn make_durable<D: Disk>(disk: &mut D, contents: &Contents) -> Result<(), DiskError> {
+fn make_durable<D: Disk>(disk: &mut D, contents: &RecoveredQueueState) -> Result<(), DiskError> {
     if let Some(unborn) = &contents.incomplete_file {
         disk.remove(unborn)?;
     }
@@ -498,10 +499,19 @@ fn make_durable<D: Disk>(disk: &mut D, contents: &Contents) -> Result<(), DiskEr
     disk.sync_folder()
 }
 
-fn bodies_from(segments: &[Segment], cursor: u64) -> u64 {
+fn count_bodies_from(segments: &[Segment], cursor: u64) -> u64 {
     let waiting = |segment: &Segment| {
         let passed = cursor.saturating_sub(segment.first);
         segment.bodies.saturating_sub(passed)
     };
     segments.iter().filter(|segment| segment.last >= cursor).map(waiting).sum()
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl<D: Disk> RelayQueue<D> {
+    #[must_use]
+    pub const fn durable(&self) -> u64 {
+        self.newest_durable_sequence()
+    }
 }

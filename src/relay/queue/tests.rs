@@ -22,10 +22,10 @@ use quorate_types::{Millis, UnixMillis};
 const NOW: UnixMillis = UnixMillis::new(1_000_000);
 
 /// A queue size limit that gives segments of a few bodies.
-const SMALL: u64 = 16 * 900;
+const SMALL_QUEUE_BYTES: u64 = 16 * 900;
 
 /// A queue size limit that the tests never reach.
-const LARGE: u64 = 1 << 40;
+const LARGE_QUEUE_BYTES: u64 = 1 << 40;
 
 fn config(bytes: u64) -> QueueConfig {
     QueueConfig {
@@ -86,7 +86,7 @@ fn fill(queue: &mut RelayQueue<MemoryDisk>, range: Range<usize>, batch: usize) {
 
 #[test]
 fn a_body_that_a_replica_refuses_counts_as_lost_for_that_replica_only() {
-    let (mut queue, _) = open(&MemoryDisk::default(), LARGE);
+    let (mut queue, _) = open(&MemoryDisk::default(), LARGE_QUEUE_BYTES);
     fill(&mut queue, 0..1, 1);
     for (sender, outcome, lost) in [(0, DeliveryOutcome::Refused, 1), (1, DeliveryOutcome::Sent, 0)] {
         let sequence = take(&mut queue, sender, 1)[0].sequence;
@@ -98,7 +98,7 @@ fn a_body_that_a_replica_refuses_counts_as_lost_for_that_replica_only() {
 #[test]
 fn each_replica_gets_every_body_in_order_and_delivered_segments_are_removed() {
     let disk = MemoryDisk::default();
-    let (mut queue, _) = open(&disk, LARGE.min(16 * 1_000));
+    let (mut queue, _) = open(&disk, LARGE_QUEUE_BYTES.min(16 * 1_000));
     fill(&mut queue, 0..40, 3);
     let all: Vec<QueuedRequest> = (0..40).map(body).collect();
     assert!(disk.names().len() > 5, "{:?}", disk.names());
@@ -128,7 +128,7 @@ fn each_replica_gets_every_body_in_order_and_delivered_segments_are_removed() {
 }
 
 /// Returns every disk state that a kill could leave between `before` and `after`, one per written byte.
-fn cut_at_every_byte(before: &MemoryDisk, after: &MemoryDisk) -> Vec<MemoryDisk> {
+fn crash_states_between(before: &MemoryDisk, after: &MemoryDisk) -> Vec<MemoryDisk> {
     let mut states = vec![before.copy()];
     let written = before.copy();
     for name in after.names() {
@@ -147,12 +147,12 @@ fn cut_at_every_byte(before: &MemoryDisk, after: &MemoryDisk) -> Vec<MemoryDisk>
 #[test]
 fn acknowledged_bodies_survive_a_kill_at_any_byte() {
     let disk = MemoryDisk::default();
-    let (mut queue, _) = open(&disk, SMALL);
+    let (mut queue, _) = open(&disk, SMALL_QUEUE_BYTES);
     for (number, batch) in [(0, 4), (4, 1), (5, 3), (8, 5)] {
         let before = disk.copy();
         fill(&mut queue, number..number + batch, batch);
-        for (cut, state) in cut_at_every_byte(&before, &disk).into_iter().enumerate() {
-            let (mut again, recovery) = open(&state, SMALL);
+        for (cut, state) in crash_states_between(&before, &disk).into_iter().enumerate() {
+            let (mut again, recovery) = open(&state, SMALL_QUEUE_BYTES);
             assert_eq!((&recovery.damage, recovery.lost_bodies), (&vec![], 0), "cut {cut} of {number}");
             for sender in 0..2 {
                 let found = bodies(take(&mut again, sender, usize::MAX));
@@ -161,7 +161,7 @@ fn acknowledged_bodies_survive_a_kill_at_any_byte() {
             }
             again.commit(&[body(99)], NOW).expect("the disk works");
             drop(again);
-            let (mut again, recovery) = open(&state, SMALL);
+            let (mut again, recovery) = open(&state, SMALL_QUEUE_BYTES);
             assert_eq!((recovery.torn_bytes, recovery.lost_bodies), (0, 0));
             assert_eq!(bodies(take(&mut again, 1, usize::MAX)).last(), Some(&body(99)));
         }
@@ -177,7 +177,7 @@ fn a_disk_that_fails_at_any_operation_and_a_crash_lose_nothing_that_was_acknowle
             UnsyncedDataLoss::Zeroed { from: 3, to: 90 },
         ] {
             let disk = MemoryDisk::default();
-            let (mut queue, _) = open(&disk, SMALL);
+            let (mut queue, _) = open(&disk, SMALL_QUEUE_BYTES);
             disk.fail_after(fails_after);
             let mut acknowledged = Vec::new();
             let mut refused = 0;
@@ -195,7 +195,7 @@ fn a_disk_that_fails_at_any_operation_and_a_crash_lose_nothing_that_was_acknowle
             assert!(refused <= 3, "a failure ends at the next tick");
             let copy = disk.copy();
             copy.crash(torn);
-            let (mut again, recovery) = open(&copy, SMALL);
+            let (mut again, recovery) = open(&copy, SMALL_QUEUE_BYTES);
             assert_eq!(recovery.lost_bodies, 0);
             let found = bodies(take(&mut again, 0, usize::MAX));
             let kept: Vec<QueuedRequest> =
@@ -211,7 +211,7 @@ fn a_disk_that_fails_at_any_operation_and_a_crash_lose_nothing_that_was_acknowle
 #[test]
 fn damage_to_any_byte_costs_at_most_the_body_that_it_is_in_and_is_counted() {
     let disk = MemoryDisk::default();
-    let (mut queue, _) = open(&disk, SMALL);
+    let (mut queue, _) = open(&disk, SMALL_QUEUE_BYTES);
     fill(&mut queue, 0..9, 2);
     let newest = disk.names().pop().expect("there are files");
     for name in disk.names() {
@@ -221,7 +221,7 @@ fn damage_to_any_byte_costs_at_most_the_body_that_it_is_in_and_is_counted() {
             let mut bytes = sound.clone();
             bytes[at] ^= 0x10;
             rotten.put(&name, bytes);
-            let (mut again, recovery) = match RelayQueue::open(rotten, config(SMALL)) {
+            let (mut again, recovery) = match RelayQueue::open(rotten, config(SMALL_QUEUE_BYTES)) {
                 Ok(opened) => opened,
                 Err(QueueOpenError::Version { .. }) if (16..20).contains(&at) => continue,
                 Err(error) => panic!("byte {at} of {name}: {error}"),
@@ -242,7 +242,7 @@ fn damage_to_any_byte_costs_at_most_the_body_that_it_is_in_and_is_counted() {
 #[test]
 fn damage_after_startup_is_skipped_and_counted_per_replica() {
     let disk = MemoryDisk::default();
-    let (mut queue, _) = open(&disk, LARGE);
+    let (mut queue, _) = open(&disk, LARGE_QUEUE_BYTES);
     let large = QueuedRequest { body: vec![b'x'; 400_000], ..body(1) };
     queue.commit(&[body(1), large, body(2), body(4)], NOW).expect("the disk works");
     let name = disk.names().pop().expect("there is a file");
@@ -317,7 +317,7 @@ fn long_body(number: usize) -> QueuedRequest {
 /// Creates a queue with sixty 1 kB bodies in one file. Returns the disk, the queue and the file name.
 fn queue_on_bad_sector_disk() -> (BadSectorDisk, RelayQueue<BadSectorDisk>, String) {
     let disk = BadSectorDisk::default();
-    let (mut queue, _) = RelayQueue::open(disk.clone(), config(LARGE)).expect("it is new");
+    let (mut queue, _) = RelayQueue::open(disk.clone(), config(LARGE_QUEUE_BYTES)).expect("it is new");
     let all: Vec<QueuedRequest> = (0..60).map(long_body).collect();
     queue.commit(&all, NOW).expect("the disk works");
     let file = disk.disk.names().pop().expect("there is one");
@@ -359,7 +359,10 @@ fn a_disk_that_can_read_nothing_for_a_while_loses_nothing() {
     for _ in 0..10 {
         queue.take(0, take_limits(usize::MAX, u64::MAX), NOW).expect_err("the disk is unavailable");
     }
-    assert!(matches!(RelayQueue::open(disk.clone(), config(LARGE)), Err(QueueOpenError::Disk(_))));
+    assert!(matches!(
+        RelayQueue::open(disk.clone(), config(LARGE_QUEUE_BYTES)),
+        Err(QueueOpenError::Disk(_))
+    ));
     disk.is_unavailable.set(false);
     assert_eq!(take(&mut queue, 0, usize::MAX).len(), 60);
     let status = queue.status();
@@ -373,8 +376,8 @@ fn an_unreadable_sector_does_not_prevent_startup() {
         let (disk, queue, file) = queue_on_bad_sector_disk();
         drop(queue);
         disk.bad_ranges.borrow_mut().push((file.clone(), at..at + 1));
-        let (mut queue, recovery) =
-            RelayQueue::open(disk.clone(), config(LARGE)).expect("damage does not prevent startup");
+        let (mut queue, recovery) = RelayQueue::open(disk.clone(), config(LARGE_QUEUE_BYTES))
+            .expect("damage does not prevent startup");
         let tries = (0..3).filter_map(|_| queue.take(0, take_limits(usize::MAX, u64::MAX), NOW).ok());
         let taken: Vec<QueueEntry> = tries.flatten().collect();
         assert!(left.contains(&taken.len()), "{at}: {}", taken.len());
@@ -387,13 +390,13 @@ fn an_unreadable_sector_does_not_prevent_startup() {
 fn client_bytes_are_never_mistaken_for_records() {
     let other = MemoryDisk::default();
     let salt = Salt::new([8; 16]);
-    let (mut theirs, _) =
-        RelayQueue::open(other.clone(), QueueConfig { salt, ..config(LARGE) }).expect("it is new");
+    let (mut theirs, _) = RelayQueue::open(other.clone(), QueueConfig { salt, ..config(LARGE_QUEUE_BYTES) })
+        .expect("it is new");
     fill(&mut theirs, 0..5, 5);
     let forged = other.bytes(&other.names()[0]);
 
     let disk = MemoryDisk::default();
-    let (mut queue, _) = open(&disk, LARGE);
+    let (mut queue, _) = open(&disk, LARGE_QUEUE_BYTES);
     queue.commit(&[QueuedRequest { body: forged, ..body(0) }, body(2)], NOW).expect("the disk works");
     let name = disk.names().pop().expect("there is a file");
     let mut bytes = disk.bytes(&name);
@@ -401,21 +404,22 @@ fn client_bytes_are_never_mistaken_for_records() {
     let start = bytes.windows(4).skip(200).position(|run| run == b"QrR\x01").expect("records follow") + 200;
     bytes[start..start + 20].fill(0);
     disk.put(&name, bytes);
-    let (mut again, recovery) = open(&disk, LARGE);
+    let (mut again, recovery) = open(&disk, LARGE_QUEUE_BYTES);
     assert_eq!(recovery.lost_bodies, 1);
     assert_eq!(bodies(take(&mut again, 0, usize::MAX)), [body(2)]);
 }
 
 #[test]
-fn an_unknown_format_version_is_rejected_with_advice() {
+fn an_unknown_format_version_is_rejected_with_a_suggested_fix() {
     let disk = MemoryDisk::default();
-    let (mut queue, _) = open(&disk, LARGE);
+    let (mut queue, _) = open(&disk, LARGE_QUEUE_BYTES);
     fill(&mut queue, 0..2, 1);
     let name = disk.names()[0].clone();
     let mut bytes = disk.bytes(&name);
     bytes[16] = 1;
     disk.put(&name, bytes);
-    let refused = RelayQueue::open(disk.clone(), config(LARGE)).map(drop).expect_err("it is of version 1");
+    let refused =
+        RelayQueue::open(disk.clone(), config(LARGE_QUEUE_BYTES)).map(drop).expect_err("it is of version 1");
     let reported = refused.to_string();
     assert!(reported.starts_with(&format!("{name} has format version 1")), "{reported}");
     assert!(reported.contains("start the version of quorate that wrote it"), "{reported}");
@@ -425,14 +429,14 @@ fn an_unknown_format_version_is_rejected_with_advice() {
 #[test]
 fn a_full_queue_drops_the_oldest_bodies_and_counts_them_for_lagging_replicas() {
     let disk = MemoryDisk::default();
-    let (mut queue, _) = open(&disk, SMALL);
+    let (mut queue, _) = open(&disk, SMALL_QUEUE_BYTES);
     let mut sent = 0;
     for number in 0..400 {
         fill(&mut queue, number..number + 1, 1);
         let taken = take(&mut queue, 0, usize::MAX);
         sent += taken.len() as u64;
         settle(&mut queue, 0, &taken);
-        assert!(queue.status().bytes <= SMALL, "{:?}", queue.status());
+        assert!(queue.status().bytes <= SMALL_QUEUE_BYTES, "{:?}", queue.status());
     }
     let status = queue.status();
     let [keen, away] = &status.lanes[..] else { panic!("expected two replicas") };
@@ -448,7 +452,7 @@ fn a_full_queue_drops_the_oldest_bodies_and_counts_them_for_lagging_replicas() {
 #[test]
 fn expired_bodies_are_dropped_and_counted_even_without_a_read() {
     let disk = MemoryDisk::default();
-    let (mut queue, _) = open(&disk, SMALL);
+    let (mut queue, _) = open(&disk, SMALL_QUEUE_BYTES);
     fill(&mut queue, 0..10, 2);
     let later = NOW.plus(Millis::from_secs(500));
     queue.commit(&[body(50)], later).expect("the disk works");
@@ -469,13 +473,13 @@ fn expired_bodies_are_dropped_and_counted_even_without_a_read() {
 #[test]
 fn delivery_resumes_at_the_durable_cursor() {
     let disk = MemoryDisk::default();
-    let (mut queue, _) = open(&disk, SMALL);
+    let (mut queue, _) = open(&disk, SMALL_QUEUE_BYTES);
     fill(&mut queue, 0..12, 4);
     let taken = take(&mut queue, 0, 8);
     settle(&mut queue, 0, &taken[..5]);
     settle(&mut queue, 0, &taken[6..]);
     queue.tick(NOW);
-    let (mut again, recovery) = open(&disk.copy(), SMALL);
+    let (mut again, recovery) = open(&disk.copy(), SMALL_QUEUE_BYTES);
     assert_eq!((recovery.bodies, recovery.waiting), (12, 12));
     assert_eq!(again.status().lanes[0].lag.bodies, 7);
     let rest = bodies(take(&mut again, 0, usize::MAX));
@@ -485,7 +489,7 @@ fn delivery_resumes_at_the_durable_cursor() {
     settle(&mut queue, 0, &taken[5..6]);
     let rest = take(&mut queue, 0, usize::MAX);
     settle(&mut queue, 0, &rest);
-    let (mut again, _) = open(&disk.copy(), SMALL);
+    let (mut again, _) = open(&disk.copy(), SMALL_QUEUE_BYTES);
     assert_eq!(
         take(&mut again, 0, usize::MAX).len(),
         7,
@@ -496,13 +500,13 @@ fn delivery_resumes_at_the_durable_cursor() {
 #[test]
 fn a_new_replica_starts_at_the_oldest_body_and_a_removed_one_is_reported() {
     let disk = MemoryDisk::default();
-    let (mut queue, _) = open(&disk, SMALL);
+    let (mut queue, _) = open(&disk, SMALL_QUEUE_BYTES);
     fill(&mut queue, 0..12, 4);
     let taken = take(&mut queue, 0, 9);
     settle(&mut queue, 0, &taken);
     queue.tick(NOW);
     drop(queue);
-    let other = QueueConfig { replicas: vec!["r0".to_owned(), "r2".to_owned()], ..config(SMALL) };
+    let other = QueueConfig { replicas: vec!["r0".to_owned(), "r2".to_owned()], ..config(SMALL_QUEUE_BYTES) };
     let (mut queue, recovery) = RelayQueue::open(disk.clone(), other.clone()).expect("the queue is sound");
     assert_eq!(recovery.forgotten, [("r1".to_owned(), 12)]);
     assert_eq!(bodies(take(&mut queue, 0, usize::MAX)), (9..12).map(body).collect::<Vec<_>>());
@@ -516,24 +520,24 @@ fn a_new_replica_starts_at_the_oldest_body_and_a_removed_one_is_reported() {
 fn many_starts_leave_no_empty_files_behind() {
     let disk = MemoryDisk::default();
     for _ in 0..5 {
-        let (mut queue, _) = open(&disk, SMALL);
+        let (mut queue, _) = open(&disk, SMALL_QUEUE_BYTES);
         let taken = take(&mut queue, 0, usize::MAX);
         assert!(taken.is_empty());
     }
     assert_eq!(disk.names().len(), 1);
-    let (mut queue, _) = open(&disk, SMALL);
+    let (mut queue, _) = open(&disk, SMALL_QUEUE_BYTES);
     fill(&mut queue, 0..1, 1);
     for _ in 0..5 {
-        drop(open(&disk, SMALL));
+        drop(open(&disk, SMALL_QUEUE_BYTES));
     }
     assert_eq!(disk.names().len(), 2, "the one with the body and the newest");
 }
 
 /// A deterministic pseudo-random number generator.
-struct Dice(u64);
+struct TestRng(u64);
 
-impl Dice {
-    fn roll(&mut self, sides: usize) -> usize {
+impl TestRng {
+    fn next_below(&mut self, sides: usize) -> usize {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         usize::try_from(self.0 >> 33).expect("31 bits") % sides
     }
@@ -542,22 +546,22 @@ impl Dice {
 #[test]
 fn acknowledged_bodies_are_redelivered_until_settled_despite_failures_and_crashes() {
     for seed in 0..150 {
-        let (mut dice, disk) = (Dice(seed), MemoryDisk::default());
+        let (mut dice, disk) = (TestRng(seed), MemoryDisk::default());
         let bytes = 16 * 2_000;
         let (mut queue, _) = open(&disk, bytes);
         let mut acknowledged = Vec::new();
         let mut held: [Vec<QueueEntry>; 2] = Default::default();
         let mut settled: [Vec<QueuedRequest>; 2] = Default::default();
         for step in 0..150 {
-            let sender = dice.roll(2);
-            match dice.roll(12) {
+            let sender = dice.next_below(2);
+            match dice.next_below(12) {
                 0..=2 => {
-                    let filling = "x".repeat(dice.roll(90));
+                    let filling = "x".repeat(dice.next_below(90));
                     let body = |number| QueuedRequest {
                         body: format!("{step}.{number}{filling}").into_bytes(),
                         ..body(step)
                     };
-                    let bodies: Vec<QueuedRequest> = (0..dice.roll(4)).map(body).collect();
+                    let bodies: Vec<QueuedRequest> = (0..dice.next_below(4)).map(body).collect();
                     if queue.commit(&bodies, NOW).is_ok() {
                         acknowledged.extend(bodies);
                     }
@@ -566,17 +570,20 @@ fn acknowledged_bodies_are_redelivered_until_settled_despite_failures_and_crashe
                     held[sender].extend(queue.take(sender, take_limits(4, 300), NOW).unwrap_or_default());
                 }
                 6..=8 if !held[sender].is_empty() => {
-                    let chosen = dice.roll(held[sender].len());
+                    let chosen = dice.next_below(held[sender].len());
                     let body = held[sender].swap_remove(chosen);
                     queue.settle(sender, body.sequence, DeliveryOutcome::Sent);
                     settled[sender].push(body.kept);
                 }
                 9 => queue.tick(NOW),
-                10 => disk.fail_after(dice.roll(9)),
-                11 if dice.roll(3) == 0 => {
-                    let torn = match dice.roll(3) {
-                        0 => UnsyncedDataLoss::Prefix(dice.roll(400)),
-                        1 => UnsyncedDataLoss::Zeroed { from: dice.roll(50), to: dice.roll(400) + 50 },
+                10 => disk.fail_after(dice.next_below(9)),
+                11 if dice.next_below(3) == 0 => {
+                    let torn = match dice.next_below(3) {
+                        0 => UnsyncedDataLoss::Prefix(dice.next_below(400)),
+                        1 => UnsyncedDataLoss::Zeroed {
+                            from: dice.next_below(50),
+                            to: dice.next_below(400) + 50,
+                        },
                         _ => UnsyncedDataLoss::Prefix(usize::MAX),
                     };
                     disk.crash(torn);
@@ -601,10 +608,10 @@ fn acknowledged_bodies_are_redelivered_until_settled_despite_failures_and_crashe
 }
 
 /// A queue size limit that gives segments of seven 1 kB bodies.
-const MEDIUM: u64 = 16 * 8_000;
+const MEDIUM_QUEUE_BYTES: u64 = 16 * 8_000;
 
-const LOUD: &str = "loud";
-const QUIET: &str = "quiet";
+const BUSY_CLIENT: &str = "loud";
+const QUIET_CLIENT: &str = "quiet";
 
 fn client_body(client: &str, number: usize) -> QueuedRequest {
     QueuedRequest { speaker: QueueClient::named(client), ..long_body(number) }
@@ -633,34 +640,35 @@ fn limits_excluding(bodies: usize, clients: &[&str]) -> TakeLimits {
 fn a_body_waits_at_most_one_turn_per_client() {
     let mut waited = 0;
     for seed in 0..60 {
-        let (mut dice, disk) = (Dice(seed), MemoryDisk::default());
-        let (mut queue, _) = open(&disk, LARGE);
-        let others: Vec<String> = (0..1 + dice.roll(5)).map(|number| format!("{LOUD} {number}")).collect();
+        let (mut dice, disk) = (TestRng(seed), MemoryDisk::default());
+        let (mut queue, _) = open(&disk, LARGE_QUEUE_BYTES);
+        let others: Vec<String> =
+            (0..1 + dice.next_below(5)).map(|number| format!("{BUSY_CLIENT} {number}")).collect();
         // The number of turns that the quiet client's pending body has waited, if it has one.
         let mut turns: Option<usize> = None;
         let mut held: Vec<QueueEntry> = Vec::new();
         for step in 0..200 {
-            let loud = &others[dice.roll(others.len())];
-            match dice.roll(6) {
+            let loud = &others[dice.next_below(others.len())];
+            match dice.next_below(6) {
                 0 => {
                     let flood: Vec<QueuedRequest> =
-                        (0..dice.roll(40)).map(|number| client_body(loud, number)).collect();
+                        (0..dice.next_below(40)).map(|number| client_body(loud, number)).collect();
                     queue.commit(&flood, NOW).expect("the disk works");
                 }
                 1 if turns.is_none() => {
-                    queue.commit(&[client_body(QUIET, step)], NOW).expect("the disk works");
+                    queue.commit(&[client_body(QUIET_CLIENT, step)], NOW).expect("the disk works");
                     turns = Some(0);
                 }
                 2 if !held.is_empty() => {
-                    let body = held.swap_remove(dice.roll(held.len()));
+                    let body = held.swap_remove(dice.next_below(held.len()));
                     queue.give_back(0, &[body.sequence]);
                 }
                 3 if !held.is_empty() => {
-                    let body = held.swap_remove(dice.roll(held.len()));
+                    let body = held.swap_remove(dice.next_below(held.len()));
                     queue.settle(0, body.sequence, DeliveryOutcome::Sent);
                 }
                 _ => {
-                    let wanted = limits_excluding(1 + dice.roll(4), &[loud.as_str()]);
+                    let wanted = limits_excluding(1 + dice.next_below(4), &[loud.as_str()]);
                     for body in queue.take(0, wanted, NOW).expect("the disk works") {
                         assert_ne!(
                             body.kept.speaker,
@@ -669,7 +677,7 @@ fn a_body_waits_at_most_one_turn_per_client() {
                         );
                         let so_far = turns.map(|turns| turns + 1);
                         assert!(so_far <= Some(others.len() + 1), "seed {seed}, step {step}: {so_far:?}");
-                        if body.kept.speaker == QueueClient::named(QUIET) {
+                        if body.kept.speaker == QueueClient::named(QUIET_CLIENT) {
                             queue.settle(0, body.sequence, DeliveryOutcome::Sent);
                             turns = None;
                             waited += 1;
@@ -688,74 +696,84 @@ fn a_body_waits_at_most_one_turn_per_client() {
 #[test]
 fn requeued_bodies_stay_on_disk_and_are_handed_out_first() {
     let disk = MemoryDisk::default();
-    let (mut queue, _) = open(&disk, LARGE);
-    let flood: Vec<QueuedRequest> = (0..9).map(|number| client_body(LOUD, number)).collect();
+    let (mut queue, _) = open(&disk, LARGE_QUEUE_BYTES);
+    let flood: Vec<QueuedRequest> = (0..9).map(|number| client_body(BUSY_CLIENT, number)).collect();
     queue.commit(&flood, NOW).expect("the disk works");
     let taken = take(&mut queue, 0, 5);
     settle(&mut queue, 0, &taken[..1]);
     // The last requeued body may have caused the failure, so another body is handed out first.
     queue.give_back(0, &[taken[3].sequence, taken[1].sequence]);
     assert_eq!(queue.status().lanes[0].lag.bodies, 8);
-    queue.commit(&[client_body(QUIET, 0)], NOW).expect("the disk works");
-    let others = queue.take(0, limits_excluding(usize::MAX, &[LOUD]), NOW).expect("the disk works");
-    assert_eq!(bodies(others), [client_body(QUIET, 0)]);
+    queue.commit(&[client_body(QUIET_CLIENT, 0)], NOW).expect("the disk works");
+    let others = queue.take(0, limits_excluding(usize::MAX, &[BUSY_CLIENT]), NOW).expect("the disk works");
+    assert_eq!(bodies(others), [client_body(QUIET_CLIENT, 0)]);
     let again = bodies(take(&mut queue, 0, usize::MAX));
-    assert_eq!(again, [3, 1, 5, 6, 7, 8].map(|number| client_body(LOUD, number)));
+    assert_eq!(again, [3, 1, 5, 6, 7, 8].map(|number| client_body(BUSY_CLIENT, number)));
 }
 
 #[test]
 fn per_client_progress_survives_a_restart() {
     let disk = MemoryDisk::default();
-    let (mut queue, _) = open(&disk, MEDIUM);
+    let (mut queue, _) = open(&disk, MEDIUM_QUEUE_BYTES);
     for number in 0..30 {
-        queue.commit(&[client_body(LOUD, number), client_body(QUIET, number)], NOW).expect("the disk works");
+        queue
+            .commit(&[client_body(BUSY_CLIENT, number), client_body(QUIET_CLIENT, number)], NOW)
+            .expect("the disk works");
     }
-    let sent = queue.take(0, limits_excluding(20, &[LOUD]), NOW).expect("the disk works");
+    let sent = queue.take(0, limits_excluding(20, &[BUSY_CLIENT]), NOW).expect("the disk works");
     settle(&mut queue, 0, &sent);
     queue.tick(NOW);
-    let (mut again, recovery) = open(&disk.copy(), MEDIUM);
+    let (mut again, recovery) = open(&disk.copy(), MEDIUM_QUEUE_BYTES);
     assert_eq!((recovery.lost_bodies, &recovery.damage), (0, &vec![]));
     for (sender, first) in [(0, sent.len()), (1, 0)] {
         let lag = again.status().lanes[sender].lag.bodies;
         let given = take(&mut again, sender, usize::MAX);
         assert_eq!(lag, given.len() as u64);
-        assert_eq!(filter_by_client(&given, QUIET), client_bodies(QUIET, first..30), "replica {sender}");
-        assert_eq!(filter_by_client(&given, LOUD), client_bodies(LOUD, 0..30), "replica {sender}");
+        assert_eq!(
+            filter_by_client(&given, QUIET_CLIENT),
+            client_bodies(QUIET_CLIENT, first..30),
+            "replica {sender}"
+        );
+        assert_eq!(
+            filter_by_client(&given, BUSY_CLIENT),
+            client_bodies(BUSY_CLIENT, 0..30),
+            "replica {sender}"
+        );
     }
 }
 
 #[test]
 fn a_full_queue_drops_only_the_bodies_of_the_client_that_fills_it() {
     let disk = MemoryDisk::default();
-    let (mut queue, _) = open(&disk, MEDIUM);
+    let (mut queue, _) = open(&disk, MEDIUM_QUEUE_BYTES);
     let mut sent = Vec::new();
     for number in 0..600 {
-        queue.commit(&[client_body(LOUD, number)], NOW).expect("the disk works");
+        queue.commit(&[client_body(BUSY_CLIENT, number)], NOW).expect("the disk works");
         if number % 40 == 7 {
-            queue.commit(&[client_body(QUIET, number / 40)], NOW).expect("the disk works");
+            queue.commit(&[client_body(QUIET_CLIENT, number / 40)], NOW).expect("the disk works");
         }
         let taken = take(&mut queue, 0, usize::MAX);
         settle(&mut queue, 0, &taken);
         sent.extend(taken);
-        assert!(queue.status().bytes <= MEDIUM, "{:?}", queue.status());
+        assert!(queue.status().bytes <= MEDIUM_QUEUE_BYTES, "{:?}", queue.status());
     }
     assert_eq!(
-        filter_by_client(&sent, QUIET),
-        client_bodies(QUIET, 0..15),
+        filter_by_client(&sent, QUIET_CLIENT),
+        client_bodies(QUIET_CLIENT, 0..15),
         "the healthy replica gets each body once"
     );
-    assert_eq!(filter_by_client(&sent, LOUD), client_bodies(LOUD, 0..600));
+    assert_eq!(filter_by_client(&sent, BUSY_CLIENT), client_bodies(BUSY_CLIENT, 0..600));
     queue.tick(NOW);
     let away = queue.status().lanes[1];
     assert_eq!((away.dropped.bytes + away.lag.bodies, away.dropped.damage), (615, 0), "{away:?}");
-    let (again, recovery) = open(&disk.copy(), MEDIUM);
+    let (again, recovery) = open(&disk.copy(), MEDIUM_QUEUE_BYTES);
     assert_eq!((recovery.lost_bodies, recovery.damage.len()), (0, 0), "what was dropped is not damaged");
     for mut queue in [queue, again] {
         let given = take(&mut queue, 1, usize::MAX);
-        let loud = filter_by_client(&given, LOUD);
+        let loud = filter_by_client(&given, BUSY_CLIENT);
         assert!((30..120).contains(&loud.len()), "{}", loud.len());
-        assert!(loud.ends_with(&client_bodies(LOUD, 570..600)), "the newest are there");
-        assert_eq!(filter_by_client(&given, QUIET), client_bodies(QUIET, 0..15));
+        assert!(loud.ends_with(&client_bodies(BUSY_CLIENT, 570..600)), "the newest are there");
+        assert_eq!(filter_by_client(&given, QUIET_CLIENT), client_bodies(QUIET_CLIENT, 0..15));
         settle(&mut queue, 1, &given);
         queue.tick(NOW);
         assert_eq!(queue.status().lanes[1].lag, Default::default());
@@ -765,20 +783,20 @@ fn a_full_queue_drops_only_the_bodies_of_the_client_that_fills_it() {
 #[test]
 fn every_body_in_a_full_queue_is_handed_out_or_counted_as_dropped() {
     for seed in 0..60 {
-        let (mut dice, disk) = (Dice(seed), MemoryDisk::default());
-        let (mut queue, _) = open(&disk, MEDIUM);
+        let (mut dice, disk) = (TestRng(seed), MemoryDisk::default());
+        let (mut queue, _) = open(&disk, MEDIUM_QUEUE_BYTES);
         let (mut committed, mut held) = (0, Vec::new());
         for step in 0..150 {
             // The busiest client changes over time, so that a large share of the queue becomes a small one.
-            let client = ["a", "b", "c"][(step / 50 + usize::from(dice.roll(5) == 0)) % 3];
+            let client = ["a", "b", "c"][(step / 50 + usize::from(dice.next_below(5) == 0)) % 3];
             let flood: Vec<QueuedRequest> =
-                (0..dice.roll(12)).map(|number| client_body(client, number)).collect();
+                (0..dice.next_below(12)).map(|number| client_body(client, number)).collect();
             committed += flood.len();
             queue.commit(&flood, NOW).expect("the disk works");
-            match dice.roll(8) {
+            match dice.next_below(8) {
                 0 => held.extend(take(&mut queue, 1, 3)),
                 1 if !held.is_empty() => {
-                    let body = held.swap_remove(dice.roll(held.len()));
+                    let body = held.swap_remove(dice.next_below(held.len()));
                     queue.give_back(1, &[body.sequence]);
                 }
                 _ => {}
@@ -793,13 +811,16 @@ fn every_body_in_a_full_queue_is_handed_out_or_counted_as_dropped() {
 }
 
 #[test]
-fn the_released_reader_finds_every_body_and_cursor_and_skips_notes() {
+fn the_previous_release_reads_every_body_and_cursor_and_skips_metadata_records() {
     let disk = MemoryDisk::default();
-    let (mut queue, _) = open(&disk, LARGE);
+    let (mut queue, _) = open(&disk, LARGE_QUEUE_BYTES);
     queue
-        .commit(&[client_body(LOUD, 0), client_body(QUIET, 0), client_body(LOUD, 1)], NOW)
+        .commit(
+            &[client_body(BUSY_CLIENT, 0), client_body(QUIET_CLIENT, 0), client_body(BUSY_CLIENT, 1)],
+            NOW,
+        )
         .expect("the disk works");
-    let sent = queue.take(0, limits_excluding(1, &[LOUD]), NOW).expect("the disk works");
+    let sent = queue.take(0, limits_excluding(1, &[BUSY_CLIENT]), NOW).expect("the disk works");
     settle(&mut queue, 0, &sent);
     queue.tick(NOW);
     let name = disk.names().pop().expect("there is a file");
@@ -824,7 +845,7 @@ fn a_queue_written_by_the_released_version_opens_without_loss() {
     let written = include_bytes!("../../../tests/data/released/41e5dad/0000000000000001.relay");
     let disk = MemoryDisk::default();
     disk.put("0000000000000001.relay", written.to_vec());
-    let (mut queue, recovery) = open(&disk, LARGE);
+    let (mut queue, recovery) = open(&disk, LARGE_QUEUE_BYTES);
     assert_eq!(recovery, QueueRecovery { bodies: 4, waiting: 4, ..QueueRecovery::default() });
     let mut given = |sender| {
         queue.take(sender, take_limits(usize::MAX, u64::MAX), UnixMillis::ZERO).expect("the disk works")

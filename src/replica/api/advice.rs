@@ -12,13 +12,14 @@ use quorate_api::routes;
 use quorate_types::Envelope;
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route(routes::ADVICE, get(advice))
+    Router::new().route(routes::ADVICE, get(get_advice))
 }
 
 #[cfg(test)]
 pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     let operation = document.get("/v1/advice", "The actions that policies in shadow mode would have taken");
-    operation.json::<AllAdvice>(200, "The newest advice (shadow-mode plan) of each policy, certified by a quorum");
+    operation
+        .json::<AllAdvice>(200, "The newest advice (shadow-mode plan) of each policy, certified by a quorum");
 }
 
 #[derive(Serialize)]
@@ -35,7 +36,7 @@ struct PolicyAdviceResponse {
     envelope: Envelope,
 }
 
-async fn advice(State(api): State<AgentApi>) -> Json<AllAdvice> {
+async fn get_advice(State(api): State<AgentApi>) -> Json<AllAdvice> {
     let feed = api.feed.borrow();
     let newest = feed.advice().map(|(policy, advice)| PolicyAdviceResponse {
         policy: policy.to_owned(),
@@ -58,24 +59,25 @@ mod tests {
     };
     use quorate_types::CycleNumber;
 
-    fn certified(cycle: u64) -> Certified<Advice> {
+    fn certified_advice(cycle: u64) -> Certified<Advice> {
         let advice = Advice::new(Plan { seq: CycleNumber::new(cycle), ..plan() });
         let envelope = signed_envelope(ADVICE_TYPE, advice.to_bytes(), &replica_keys());
         Certified::verify(&envelope, &committee()).expect("a quorum signed it")
     }
 
     #[tokio::test]
-    async fn the_newest_advice_of_each_policy_is_served_and_never_as_a_plan() {
+    async fn the_newest_shadow_mode_plan_of_each_policy_is_served_but_never_as_a_real_plan() {
         let replica = ApiHarness::new();
         replica.update_feed(|feed| {
             for (policy, cycle) in [("b", 3), ("a", 7), ("a", 6)] {
-                feed.publish_advice(policy, certified(cycle));
+                feed.publish_advice(policy, certified_advice(cycle));
             }
         });
-        let line = |policy: &str, cycle| json!({"policy": policy, "envelope": certified(cycle).envelope()});
+        let line =
+            |policy: &str, cycle| json!({"policy": policy, "envelope": certified_advice(cycle).envelope()});
         let expected = json!({"advice": [line("a", 7), line("b", 3)]});
         assert_eq!(replica.get("/v1/advice").await, (StatusCode::OK, expected));
-        replica.update_feed(|feed| feed.keep_advice_of(&[]));
+        replica.update_feed(|feed| feed.retain_advice_for(&[]));
         assert_eq!(replica.get("/v1/advice").await, (StatusCode::OK, json!({"advice": []})));
         let plans = replica.get("/v1/plans?target=extract_pool").await;
         assert_eq!(plans, (StatusCode::OK, json!({"plans": []})));

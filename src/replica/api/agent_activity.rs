@@ -76,7 +76,7 @@ impl AgentActivityState {
 }
 
 /// Returns the newest rules version that the request's sender supports, or 0 if the request declares none.
-pub(super) fn stated_rules(headers: &HeaderMap) -> u32 {
+pub(super) fn declared_rules_version(headers: &HeaderMap) -> u32 {
     headers.get(RULES_HEADER).and_then(|number| number.to_str().ok()?.parse().ok()).unwrap_or(0)
 }
 
@@ -92,7 +92,7 @@ impl AgentActivity {
     /// shard (`polls_a_shard`) and send no `User-Agent`.
     pub(super) fn record_supported_rules(&self, headers: &HeaderMap, polls_a_shard: bool, now: UnixMillis) {
         let text = |name: &'static str| headers.get(name).and_then(|value| value.to_str().ok());
-        let rules = stated_rules(headers);
+        let rules = declared_rules_version(headers);
         if rules >= Rules::NEWEST.number() {
             return;
         }
@@ -107,7 +107,7 @@ impl AgentActivity {
     }
 
     /// Returns the active agents that do not support `rules`.
-    pub(super) fn outdated(&self, rules: Rules, now: UnixMillis) -> BTreeSet<AgentName> {
+    pub(super) fn outdated_agents(&self, rules: Rules, now: UnixMillis) -> BTreeSet<AgentName> {
         let received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let active = received.outdated.iter().filter(|(_, last)| now.since(**last) < SILENT_AFTER);
         active.filter(|((_, known), _)| *known < rules.number()).map(|((name, _), _)| name.clone()).collect()
@@ -213,8 +213,8 @@ mod tests {
             .collect()
     }
 
-    fn outdated(received: &AgentActivity, rules: Rules, now: u64) -> Vec<AgentName> {
-        received.outdated(rules, UnixMillis::new(now)).into_iter().collect()
+    fn outdated_names(received: &AgentActivity, rules: Rules, now: u64) -> Vec<AgentName> {
+        received.outdated_agents(rules, UnixMillis::new(now)).into_iter().collect()
     }
 
     #[test]
@@ -249,14 +249,14 @@ mod tests {
     }
 
     #[test]
-    fn an_old_agent_counts_for_a_minute_even_beside_a_new_one() {
+    fn an_outdated_agent_stays_listed_for_a_minute_even_if_a_new_agent_serves_its_target() {
         let (received, newest) = (AgentActivity::default(), Rules::NEWEST.number().to_string());
         received.record_supported_rules(&headers(&[(TARGET_HEADER, "pool")]), true, UnixMillis::new(1_000));
         let new = headers(&[(TARGET_HEADER, "pool"), (RULES_HEADER, newest.as_str())]);
         received.record_supported_rules(&new, true, UnixMillis::new(2_000));
         let pool = AgentName::Target(TargetId::new("pool").expect("a name"));
-        assert_eq!(outdated(&received, Rules::NEWEST, 60_999), [pool]);
-        assert!(outdated(&received, Rules::NEWEST, 61_000).is_empty());
+        assert_eq!(outdated_names(&received, Rules::NEWEST, 60_999), [pool]);
+        assert!(outdated_names(&received, Rules::NEWEST, 61_000).is_empty());
     }
 
     #[test]
@@ -267,8 +267,8 @@ mod tests {
             true,
             UnixMillis::new(0),
         );
-        assert!(outdated(&received, Rules::Two, 0).is_empty());
-        assert_eq!(outdated(&received, Rules::Three, 0).len(), 1);
+        assert!(outdated_names(&received, Rules::Two, 0).is_empty());
+        assert_eq!(outdated_names(&received, Rules::Three, 0).len(), 1);
     }
 
     #[test]
@@ -276,13 +276,13 @@ mod tests {
         let (received, now) = (AgentActivity::default(), UnixMillis::new(0));
         received.record_supported_rules(&HeaderMap::new(), false, now);
         received.record_supported_rules(&headers(&[("user-agent", "curl/8.5.0")]), true, now);
-        assert!(outdated(&received, Rules::NEWEST, 0).is_empty());
+        assert!(outdated_names(&received, Rules::NEWEST, 0).is_empty());
         received.record_supported_rules(&HeaderMap::new(), true, now);
-        assert_eq!(outdated(&received, Rules::NEWEST, 0), [AgentName::Unnamed]);
+        assert_eq!(outdated_names(&received, Rules::NEWEST, 0), [AgentName::Unnamed]);
     }
 
     #[test]
-    fn old_agents_beyond_the_limit_count_as_unnamed() {
+    fn outdated_agents_beyond_the_name_limit_count_as_unnamed() {
         let received = AgentActivity::default();
         for index in 0..MAX_NAMES + 10 {
             let name = format!("pool-{index}");
@@ -292,7 +292,7 @@ mod tests {
                 UnixMillis::new(0),
             );
         }
-        let names = outdated(&received, Rules::NEWEST, 0);
+        let names = outdated_names(&received, Rules::NEWEST, 0);
         assert_eq!((names.len(), names.last()), (MAX_NAMES + 1, Some(&AgentName::Unnamed)));
     }
 }

@@ -22,7 +22,7 @@ use quorate_store::ArchiveReader;
 use quorate_types::Digest;
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route(routes::BUNDLE, get(bundle))
+    Router::new().route(routes::BUNDLE, get(get_bundle))
 }
 
 #[cfg(test)]
@@ -41,7 +41,7 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         ]);
 }
 
-async fn bundle(
+async fn get_bundle(
     State(api): State<AgentApi>,
     archive: Option<Extension<Arc<ArchiveReader>>>,
     path: Result<Path<Digest>, PathRejection>,

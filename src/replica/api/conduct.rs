@@ -17,7 +17,9 @@ use quorate_knowledge::{conduct::ConductOverview, fold::ConductState};
 use quorate_types::{Envelope, ReplicaIndex};
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route(routes::REPLICAS, get(overview)).route(routes::REPLICA_CASE, get(case))
+    Router::new()
+        .route(routes::REPLICAS, get(get_conduct_overview))
+        .route(routes::REPLICA_CASE, get(get_conduct_record))
 }
 
 #[cfg(test)]
@@ -52,11 +54,11 @@ impl AgentApi {
     }
 }
 
-async fn overview(State(api): State<AgentApi>) -> Result<Json<ConductOverview>, ApiError> {
+async fn get_conduct_overview(State(api): State<AgentApi>) -> Result<Json<ConductOverview>, ApiError> {
     Ok(Json(api.conduct()?.overview(&api.members.committee, &api.members.operators)))
 }
 
-async fn case(
+async fn get_conduct_record(
     State(api): State<AgentApi>,
     path: Result<Path<ReplicaIndex>, PathRejection>,
 ) -> Result<Json<Envelope>, ApiError> {

@@ -10,7 +10,7 @@ use axum::{
 };
 use serde::Deserialize;
 
-use super::{AgentApi, ApiError, agent_activity::stated_rules, poll_feed};
+use super::{AgentApi, ApiError, agent_activity::declared_rules_version, poll_feed};
 use quorate_api::{Heads, routes};
 use quorate_documents::{head::Head, rules::Rules};
 use quorate_execute::feed::{AGENT_HEADER, HEADS_HEADER};
@@ -87,7 +87,7 @@ fn parse_known_heads(header: &HeaderValue) -> Result<BTreeMap<Shard, HeadNumber>
 /// Records a request for heads as proof that the requesting agent is alive. Does nothing if the agent's rules
 /// version or the cluster's uses state reports for that purpose.
 fn record_agent_request(api: &AgentApi, headers: &HeaderMap) {
-    let reports = Rules::numbered(stated_rules(headers)).is_some_and(Rules::observes_targets);
+    let reports = Rules::from_number(declared_rules_version(headers)).is_some_and(Rules::observes_targets);
     if reports || api.in_force.borrow().genesis.rules.observes_targets() {
         return;
     }

@@ -39,7 +39,7 @@ use tokio::sync::watch;
 
 use quorate_documents::root::Operators;
 use quorate_execute::feed::Feed;
-use quorate_knowledge::fold::{Belief, ConductState, EpochContext, EvidenceLog, OperatorState};
+use quorate_knowledge::fold::{ConductState, EpochContext, EvidenceLog, OperatorState, TargetView};
 use quorate_types::{Committee, SecretKey};
 
 pub use agent_activity::AgentActivity;
@@ -69,7 +69,7 @@ pub struct AgentApi {
     /// replay-protection counters have been used.
     pub operations: watch::Receiver<Arc<OperatorState>>,
     /// The cluster's agreed view of each target's state, indexed by the target's position in the genesis.
-    pub beliefs: watch::Receiver<Arc<Vec<Belief>>>,
+    pub beliefs: watch::Receiver<Arc<Vec<TargetView>>>,
     /// The outcomes of operator requests. A change wakes pending long-poll requests.
     pub requests: watch::Receiver<Arc<RequestLog>>,
     /// The series that appeared in recent reports.
@@ -103,7 +103,7 @@ pub struct EpochMembers {
 impl EpochMembers {
     /// Returns the genesis, operators and committee that requests are validated against.
     #[must_use]
-    pub const fn parties<'a>(&'a self, in_force: &'a ActivePolicies) -> EpochContext<'a> {
+    pub const fn epoch_context<'a>(&'a self, in_force: &'a ActivePolicies) -> EpochContext<'a> {
         EpochContext { genesis: &in_force.genesis, operators: &self.operators, committee: &self.committee }
     }
 }
@@ -224,3 +224,12 @@ pub(crate) use openapi::describe::OpenApiBuilder;
 #[cfg_attr(not(test), expect(dead_code, reason = "other crates use only `api_over`"))]
 #[doc(hidden)]
 pub mod testing;
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl EpochMembers {
+    #[must_use]
+    pub const fn parties<'a>(&'a self, in_force: &'a ActivePolicies) -> EpochContext<'a> {
+        self.epoch_context(in_force)
+    }
+}

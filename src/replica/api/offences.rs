@@ -22,7 +22,9 @@ use quorate_knowledge::{
 use quorate_types::Digest;
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route(routes::EVIDENCE_LIST, get(list)).route(routes::EVIDENCE, get(document))
+    Router::new()
+        .route(routes::EVIDENCE_LIST, get(list_offences))
+        .route(routes::EVIDENCE, get(get_evidence_document))
 }
 
 #[cfg(test)]
@@ -41,12 +43,12 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         .error_responses(&[(400, "The digest is malformed"), (404, "No such proof is logged")]);
 }
 
-async fn list(State(api): State<AgentApi>) -> Json<ProvenOffences> {
-    let evidence = api.evidence.borrow().iter().map(EvidenceStatus::of).collect();
+async fn list_offences(State(api): State<AgentApi>) -> Json<ProvenOffences> {
+    let evidence = api.evidence.borrow().iter().map(EvidenceStatus::from_offence).collect();
     Json(ProvenOffences { evidence })
 }
 
-async fn document(
+async fn get_evidence_document(
     State(api): State<AgentApi>,
     path: Result<Path<Digest>, PathRejection>,
 ) -> Result<Response, ApiError> {

@@ -32,8 +32,10 @@ use quorate_types::{Digest, EnvelopeError};
 const LOG_TARGET: &str = "quorate::replica::api::operator_requests";
 
 pub(super) fn router() -> Router<AgentApi> {
-    let requests = post(receive).layer(DefaultBodyLimit::max(MAX_TARGET_CHANGE_BYTES));
-    Router::new().route(routes::OPERATOR_REQUESTS, requests).route(routes::OPERATOR_REQUEST, get(outcome))
+    let requests = post(post_operator_request).layer(DefaultBodyLimit::max(MAX_TARGET_CHANGE_BYTES));
+    Router::new()
+        .route(routes::OPERATOR_REQUESTS, requests)
+        .route(routes::OPERATOR_REQUEST, get(get_request_outcome))
 }
 
 #[cfg(test)]
@@ -78,7 +80,7 @@ struct QueuedRequestResponse {
 }
 
 #[tracing::instrument(target = LOG_TARGET, name = "operator request", skip_all)]
-async fn receive(
+async fn post_operator_request(
     State(api): State<AgentApi>,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<Response, ApiError> {
@@ -87,7 +89,7 @@ async fn receive(
     let (cluster, epoch) = (committee.cluster(), committee.epoch());
     let rules = api.in_force.borrow().genesis.rules;
     let request =
-        VerifiedOperatorRequest::verify_under(rules, &envelope, &api.members.operators, cluster, epoch)
+        VerifiedOperatorRequest::verify_with_rules(rules, &envelope, &api.members.operators, cluster, epoch)
             .map_err(|error| {
                 api.refused.count(
                     SubmissionKind::OperatorRequest,
@@ -104,7 +106,7 @@ async fn receive(
     let queued =
         || (StatusCode::ACCEPTED, Json(QueuedRequestResponse { digest, status: "queued" })).into_response();
     let in_force = Arc::clone(&api.in_force.borrow());
-    let judged = api.operations.borrow().judge(&request, api.members.parties(&in_force));
+    let judged = api.operations.borrow().check_request(&request, api.members.epoch_context(&in_force));
     match judged {
         Ok(()) => {}
         // The request withdraws a signature that is not ordered yet. Once the withdrawal is ordered, its
@@ -132,7 +134,7 @@ struct RequestOutcomeQuery {
     wait: Option<u64>,
 }
 
-async fn outcome(
+async fn get_request_outcome(
     State(api): State<AgentApi>,
     path: Result<Path<Digest>, PathRejection>,
     query: Result<Query<RequestOutcomeQuery>, QueryRejection>,
@@ -309,7 +311,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_already_in_the_state_is_not_rejected() {
+    async fn a_request_that_already_took_effect_is_not_rejected() {
         let mut replica = ApiHarness::new();
         let unknown = stop(1);
         let digest = Digest::of(&unknown.to_bytes());

@@ -49,19 +49,19 @@ async fn get_outdated_agents(
 ) -> Result<Json<OutdatedAgents>, ApiError> {
     let Query(OutdatedAgentsQuery { rules }) = query?;
     let unknown = || ApiError::BadRequest(format!("this replica does not support rules {rules}"));
-    let mut outdated = find(&api, Rules::numbered(rules).ok_or_else(unknown)?);
+    let mut outdated = find_outdated_agents(&api, Rules::from_number(rules).ok_or_else(unknown)?);
     outdated.targets.truncate(MAX_LISTED);
     Ok(Json(outdated))
 }
 
 /// Returns the active agents that do not support `rules`, with all their targets.
-pub(super) fn find(api: &AgentApi, rules: Rules) -> OutdatedAgents {
+pub(super) fn find_outdated_agents(api: &AgentApi, rules: Rules) -> OutdatedAgents {
     if !rules.requires_upgraded_agents() {
         return OutdatedAgents { complete: true, ..OutdatedAgents::default() };
     }
     let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
     let now = wall_clock();
-    let outdated = api.heard.outdated(rules, now);
+    let outdated = api.heard.outdated_agents(rules, now);
     let has_outdated_key = |index| {
         operations
             .target(index)

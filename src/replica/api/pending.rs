@@ -87,7 +87,7 @@ impl PendingDocuments {
     }
 
     /// Marks these commands as ordered and releases their slots, regardless of which replica received them.
-    pub fn ordered(&self, digests: impl IntoIterator<Item = Digest>) {
+    pub fn mark_ordered(&self, digests: impl IntoIterator<Item = Digest>) {
         let mut table = self.table();
         for digest in digests {
             table.release(&digest);
@@ -129,6 +129,14 @@ impl PendingDocumentTable {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl PendingDocuments {
+    pub fn ordered(&self, digests: impl IntoIterator<Item = Digest>) {
+        self.mark_ordered(digests);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{
@@ -148,7 +156,7 @@ mod tests {
         };
         assert!((1..=MAX_PENDING_PER_SIGNER).all(|number| enter(number) == PendingAdmission::Entered));
         assert_eq!(enter(0), PendingAdmission::Full(MAX_PENDING_PER_SIGNER));
-        waiting.ordered([digest(7)]);
+        waiting.mark_ordered([digest(7)]);
         assert_eq!(enter(0), PendingAdmission::Entered);
     }
 }

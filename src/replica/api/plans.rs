@@ -17,7 +17,7 @@ use serde::Deserialize;
 use super::{AgentApi, ApiError, poll_feed};
 use quorate_api::{PlanPage, routes};
 use quorate_documents::{certified::Certified, plan::Plan};
-use quorate_execute::feed::{PLANS_KEPT_PER_TARGET, PLANS_PER_ANSWER};
+use quorate_execute::feed::{MAX_PLANS_PER_RESPONSE, PLANS_KEPT_PER_TARGET};
 use quorate_runtime::causes::with_causes;
 use quorate_store::ArchiveReader;
 use quorate_types::{CycleNumber, Digest, TargetId};
@@ -42,9 +42,15 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
                  `quorate-plans-unavailable: true`.",
         )
         .query::<PlansQuery>()
-        .json::<PlanPage>(200, "The plans, oldest first. Empty if there is no newer plan. For the next page, set `after` to \
-             the last plan's sequence number")
-        .error_responses(&[(400, "A parameter is missing, unknown or malformed"), (404, "There is no such target")]);
+        .json::<PlanPage>(
+            200,
+            "The plans, oldest first. Empty if there is no newer plan. For the next page, set `after` to \
+             the last plan's sequence number",
+        )
+        .error_responses(&[
+            (400, "A parameter is missing, unknown or malformed"),
+            (404, "There is no such target"),
+        ]);
 }
 
 #[derive(Deserialize)]
@@ -62,7 +68,7 @@ struct PlansQuery {
 }
 
 /// A target's plans by sequence number.
-type KnownPlans = BTreeMap<CycleNumber, Arc<Certified<Plan>>>;
+type PlansBySequence = BTreeMap<CycleNumber, Arc<Certified<Plan>>>;
 
 async fn plans(
     State(api): State<AgentApi>,
@@ -77,7 +83,7 @@ async fn plans(
         let has_news = plans.back().is_some_and(|newest| newest.document().seq > range.after);
         has_news.then(|| Some(plans.iter().map(|plan| (plan.document().seq, Arc::clone(plan))).collect()))
     });
-    let Some(in_memory): Option<Option<KnownPlans>> = found.await else {
+    let Some(in_memory): Option<Option<PlansBySequence>> = found.await else {
         return Ok(Json(PlanPage { plans: Vec::new(), unavailable: None }).into_response());
     };
     let is_present = in_memory.is_some();
@@ -92,7 +98,7 @@ async fn plans(
     }
     if !range.is_covered_by(&known) {
         let read = match archive {
-            Some(Extension(archive)) => read_older(&api, &archive, &target, range, &mut known).await,
+            Some(Extension(archive)) => read_stored_plans(&api, &archive, &target, range, &mut known).await,
             None => Err("this replica has no database".to_owned()),
         };
         let lacking =
@@ -109,12 +115,12 @@ async fn plans(
 
 /// Adds the stored plans of `range` to `known`. Rows are verified, because anyone with access to the database
 /// can change them.
-async fn read_older(
+async fn read_stored_plans(
     api: &AgentApi,
     archive: &ArchiveReader,
     target: &TargetId,
     range: PlanRange,
-    known: &mut KnownPlans,
+    known: &mut PlansBySequence,
 ) -> Result<(), String> {
     // After a restart the database can be ahead of the feed.
     let before = known.last_key_value().map_or(range.before, |(newest, _)| range.before.min(*newest));
@@ -122,8 +128,9 @@ async fn read_older(
     let rows =
         rows.map_err(|error| format!("cannot read this replica's database: {}", with_causes(&error)))?;
     let roots = api.feed.borrow().roots().clone();
-    let verified =
-        rows.iter().filter_map(|row| Certified::<Plan>::verify_of_any(row, roots.committees()).ok());
+    let verified = rows
+        .iter()
+        .filter_map(|row| Certified::<Plan>::verify_with_any_committee(row, roots.committees()).ok());
     for plan in verified.filter(|plan| plan.document().target == *target) {
         known.entry(plan.document().seq).or_insert_with(|| Arc::new(plan));
     }
@@ -144,19 +151,19 @@ impl PlanRange {
             after: CycleNumber::new(after.unwrap_or(0)),
             before: CycleNumber::new(before.unwrap_or(u64::MAX)),
             // Released clients fetch at most five pages and assume that the last plan is the newest.
-            limit: if before.is_some() { PLANS_PER_ANSWER } else { PLANS_KEPT_PER_TARGET },
+            limit: if before.is_some() { MAX_PLANS_PER_RESPONSE } else { PLANS_KEPT_PER_TARGET },
         }
     }
 
     /// Returns one page of plans: the oldest plans in `known` that lie in this range and fit in one response.
-    fn page(self, known: &KnownPlans) -> impl Iterator<Item = &Arc<Certified<Plan>>> {
+    fn page(self, known: &PlansBySequence) -> impl Iterator<Item = &Arc<Certified<Plan>>> {
         let newest_first = known.range(..self.before).rev().take_while(|(seq, _)| **seq > self.after);
         let plans: Vec<_> = newest_first.take(self.limit).map(|(_, plan)| plan).collect();
-        plans.into_iter().rev().take(PLANS_PER_ANSWER)
+        plans.into_iter().rev().take(MAX_PLANS_PER_RESPONSE)
     }
 
     /// Returns whether `known`, which ends with the target's newest plan, has every plan of the range.
-    fn is_covered_by(self, known: &KnownPlans) -> bool {
+    fn is_covered_by(self, known: &PlansBySequence) -> bool {
         let mut older = known.range(..self.before).rev().map(|(_, plan)| plan);
         let successor = known.range(self.before..).next().map(|(_, plan)| plan);
         let Some(mut plan) = successor.or_else(|| older.next()) else { return false };
@@ -205,7 +212,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_a_database_missing_plans_are_reported_but_agents_get_the_released_format() {
+    async fn without_a_database_missing_plans_are_flagged_and_the_body_format_is_unchanged() {
         let replica = ApiHarness::new();
         let newest = certified_plan(&Plan { prev: Digest::of(b"evicted"), ..plan() });
         replica.update_feed(|feed| assert!(feed.log_plan(newest.clone())));

@@ -43,7 +43,9 @@ impl ActivePolicies {
 }
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route(routes::POLICIES, get(get_policies)).route(routes::POLICIES_TEXT, get(page))
+    Router::new()
+        .route(routes::POLICIES, get(get_policies))
+        .route(routes::POLICIES_TEXT, get(get_policy_text_page))
 }
 
 #[cfg(test)]
@@ -70,7 +72,7 @@ struct PoliciesPageQuery {
     offset: Option<usize>,
 }
 
-async fn page(
+async fn get_policy_text_page(
     State(api): State<AgentApi>,
     query: Result<Query<PoliciesPageQuery>, QueryRejection>,
 ) -> Result<Json<PoliciesPage>, ApiError> {

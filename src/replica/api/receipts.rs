@@ -25,7 +25,7 @@ use quorate_types::{EnvelopeError, MAX_ENVELOPE_BYTES, TargetId};
 const LOG_TARGET: &str = "quorate::replica::api::receipts";
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route(routes::RECEIPTS, post(receive)).layer(DefaultBodyLimit::max(MAX_ENVELOPE_BYTES))
+    Router::new().route(routes::RECEIPTS, post(post_receipt)).layer(DefaultBodyLimit::max(MAX_ENVELOPE_BYTES))
 }
 
 #[cfg(test)]
@@ -59,12 +59,12 @@ struct QueuedReceiptResponse {
 }
 
 #[tracing::instrument(target = LOG_TARGET, name = "receipt", skip_all)]
-async fn receive(
+async fn post_receipt(
     State(api): State<AgentApi>,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<(StatusCode, Json<QueuedReceiptResponse>), ApiError> {
     let envelope = body?;
-    let receipt = check(&api, &envelope).map_err(|(reason, error)| {
+    let receipt = check_receipt(&api, &envelope).map_err(|(reason, error)| {
         api.refused.count(SubmissionKind::Receipt, RejectionStage::Api, reason);
         error
     })?;
@@ -77,7 +77,7 @@ async fn receive(
 }
 
 /// Verifies a receipt against the keys bound to its target, and checks its counter for replays.
-fn check(api: &AgentApi, envelope: &[u8]) -> Result<VerifiedReceipt, (&'static str, ApiError)> {
+fn check_receipt(api: &AgentApi, envelope: &[u8]) -> Result<VerifiedReceipt, (&'static str, ApiError)> {
     let target =
         claimed_target(envelope).map_err(|error| (rejection_label(&error), rejection_error(&error, None)))?;
     let unknown =
@@ -86,10 +86,11 @@ fn check(api: &AgentApi, envelope: &[u8]) -> Result<VerifiedReceipt, (&'static s
     let index = api.in_force.borrow().genesis.target_index(&target);
     let permit = index.and_then(|index| operations.target(index));
     let permit = permit.ok_or_else(unknown)?;
-    let receipt = VerifiedReceipt::verify_of_any(envelope, permit.agents(), api.members.committee.cluster())
-        .map_err(|error| (rejection_label(&error), rejection_error(&error, Some(&target))))?;
+    let receipt =
+        VerifiedReceipt::verify_with_any_key(envelope, permit.agents(), api.members.committee.cluster())
+            .map_err(|error| (rejection_label(&error), rejection_error(&error, Some(&target))))?;
     let (got, signer) = (receipt.receipt().counter, receipt.signer());
-    if permit.receipt_turn(signer, got).is_none() {
+    if permit.classify_receipt_counter(signer, got).is_none() {
         let last = permit.receipt_counter(signer);
         let why = format!(
             "a receipt with this key and counter {got} was already logged, or the counter is too far \

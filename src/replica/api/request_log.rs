@@ -36,7 +36,7 @@ impl RequestLog {
 
     /// Records the outcome of an operator request, if `change` contains one. Returns whether the outcome was
     /// new.
-    pub fn note(&mut self, change: &FoldChange, height: Height) -> bool {
+    pub fn record_outcome(&mut self, change: &FoldChange, height: Height) -> bool {
         outcome_of(change, height).is_some_and(|outcome| self.insert(outcome))
     }
 
@@ -44,7 +44,7 @@ impl RequestLog {
     /// have skipped the blocks with those requests. Returns whether any outcome was new.
     pub fn restore(&mut self, operations: &OperatorState, operators: &Operators) -> bool {
         let mut is_news = false;
-        for (key, NewestOperatorRequest { digest, took_effect, .. }) in operations.newest() {
+        for (key, NewestOperatorRequest { digest, took_effect, .. }) in operations.newest_requests() {
             let Some(operator) = operators.by_key(key).map(|operator| operator.name.clone()) else {
                 continue;
             };
@@ -89,13 +89,21 @@ fn outcome_of(change: &FoldChange, height: Height) -> Option<RequestOutcome> {
     Some(RequestOutcome { digest: *digest, operator: operator.clone(), height: Some(height), outcome })
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl RequestLog {
+    pub fn note(&mut self, change: &FoldChange, height: Height) -> bool {
+        self.record_outcome(change, height)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{OUTCOMES_KEPT, RequestEffect, RequestLog};
     use quorate_knowledge::log::{change::FoldChange, refusal::OperatorRefusal};
     use quorate_types::{Digest, Height};
 
-    fn refused(number: usize, why: OperatorRefusal) -> FoldChange {
+    fn refusal_change(number: usize, why: OperatorRefusal) -> FoldChange {
         let digest = Digest::of(&number.to_le_bytes());
         FoldChange::OperatorRequestRefused { request: Some((digest, "ana".to_owned())), why }
     }
@@ -104,14 +112,17 @@ mod tests {
     fn the_first_outcome_is_kept_and_old_outcomes_are_evicted() {
         let mut log = RequestLog::default();
         let digest = |number: usize| Digest::of(&number.to_le_bytes());
-        assert!(!log.note(&refused(0, OperatorRefusal::Duplicate { took_effect: false }), Height::new(1)));
-        assert!(log.note(&refused(0, OperatorRefusal::LastKey), Height::new(2)));
-        assert!(!log.note(&refused(0, OperatorRefusal::KeyTaken), Height::new(3)));
+        assert!(!log.record_outcome(
+            &refusal_change(0, OperatorRefusal::Duplicate { took_effect: false }),
+            Height::new(1)
+        ));
+        assert!(log.record_outcome(&refusal_change(0, OperatorRefusal::LastKey), Height::new(2)));
+        assert!(!log.record_outcome(&refusal_change(0, OperatorRefusal::KeyTaken), Height::new(3)));
         let first = log.outcome(digest(0)).expect("it is kept");
         assert_eq!(first.height, Some(Height::new(2)));
         assert!(matches!(&first.outcome, RequestEffect::Refused { reason, .. } if reason == "last_key"));
         for number in 1..=OUTCOMES_KEPT {
-            assert!(log.note(&refused(number, OperatorRefusal::LastKey), Height::new(4)));
+            assert!(log.record_outcome(&refusal_change(number, OperatorRefusal::LastKey), Height::new(4)));
         }
         assert!(log.outcome(digest(0)).is_none());
         assert!(log.outcome(digest(OUTCOMES_KEPT)).is_some());

@@ -26,13 +26,13 @@ use quorate_consensus::CLOSED;
 use quorate_consensus_io::task::ConsensusStatus;
 use quorate_cycle::EpochEndProof;
 use quorate_documents::{
-    genesis::{Genesis, some_names},
+    genesis::{Genesis, format_truncated_names},
     root::VerifiedRoot,
     rules::Rules,
 };
 use quorate_knowledge::{
     conduct::StandbyRootSummary,
-    fold::{check_ordered, is_standby, judge_root},
+    fold::{check_root_may_be_ordered, is_standby, verify_next_root},
     log::{command::ControlCommand, refusal::RootRefusal},
 };
 use quorate_runtime::clock;
@@ -41,8 +41,8 @@ use quorate_types::{Committee, Digest, Envelope, Epoch, KeyId, MAX_ENVELOPE_BYTE
 const LOG_TARGET: &str = "quorate::replica::api::roots";
 
 pub(super) fn router() -> Router<AgentApi> {
-    let next = post(receive).layer(DefaultBodyLimit::max(MAX_ENVELOPE_BYTES));
-    Router::new().route(routes::NEXT_ROOT, next).route(routes::ROOT, get(root))
+    let next = post(post_root).layer(DefaultBodyLimit::max(MAX_ENVELOPE_BYTES));
+    Router::new().route(routes::NEXT_ROOT, next).route(routes::ROOT, get(get_root))
 }
 
 #[cfg(test)]
@@ -128,14 +128,15 @@ impl ClosedEpoch {
         if self.consensus.borrow().forgotten != Some(CLOSED) {
             return Err(RootRefusal::NotClosed(committee.epoch()));
         }
-        let ending = borsh::to_vec(&EpochEndProof::lost(next)).expect("writing to memory does not fail");
+        let ending =
+            borsh::to_vec(&EpochEndProof::from_recovery_root(next)).expect("writing to memory does not fail");
         self.ended.send_replace(Some(ending.into()));
         Ok(())
     }
 }
 
 #[tracing::instrument(target = LOG_TARGET, name = "root", skip_all)]
-async fn receive(
+async fn post_root(
     State(api): State<AgentApi>,
     query: Result<Query<SubmitRootQuery>, QueryRejection>,
     body: Result<Bytes, BytesRejection>,
@@ -155,11 +156,11 @@ async fn receive(
         return submit_standby_root(&api, &envelope, newest.root().genesis).await;
     }
     let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
-    let (parties, bootstrap) = (api.members.parties(&in_force), newest.root().genesis);
-    let next = judge_root(&envelope, parties, bootstrap, &operations, Some(clock::wall_clock()));
+    let (parties, bootstrap) = (api.members.epoch_context(&in_force), newest.root().genesis);
+    let next = verify_next_root(&envelope, parties, bootstrap, &operations, Some(clock::wall_clock()));
     let next = next.map_err(|why| reject_root(&api, &why))?;
     if force != Some(true)
-        && let Some(rules) = next.root().rules.and_then(Rules::numbered)
+        && let Some(rules) = next.root().rules.and_then(Rules::from_number)
     {
         check_agents(&api, &in_force.genesis, rules)?;
     }
@@ -167,8 +168,8 @@ async fn receive(
         api.closed.leave(&next, &api.members.committee).map_err(|why| reject_root(&api, &why))?;
     }
     let (epoch, digest) = (next.committee().epoch(), next.committee().root());
-    if next.root().recovery.is_none() && check_ordered(&next, parties).is_err() {
-        let envelope = Some(next.accept(&api.members.key));
+    if next.root().recovery.is_none() && check_root_may_be_ordered(&next, parties).is_err() {
+        let envelope = Some(next.add_replica_signature(&api.members.key));
         return Ok(Json(QueuedRootResponse { epoch, digest, status: "accepted", envelope }).into_response());
     }
     let queued = QueuedRootResponse { epoch, digest, status: "queued", envelope: None };
@@ -190,7 +191,8 @@ fn check_agents(api: &AgentApi, genesis: &Genesis, rules: Rules) -> Result<(), A
     if genesis.rules.requires_upgraded_agents() || !rules.requires_upgraded_agents() {
         return Ok(());
     }
-    let (outdated, seconds) = (outdated_agents::find(api, rules), SILENT_AFTER.as_millis() / 1_000);
+    let (outdated, seconds) =
+        (outdated_agents::find_outdated_agents(api, rules), SILENT_AFTER.as_millis() / 1_000);
     let mut targets: Vec<String> = outdated.targets.iter().map(ToString::to_string).collect();
     if outdated.unnamed {
         targets.push("an unnamed target (see `quorate cluster show`)".to_owned());
@@ -199,7 +201,7 @@ fn check_agents(api: &AgentApi, genesis: &Genesis, rules: Rules) -> Result<(), A
         format!(
             "agents that are too old for {rules} are serving {}, and could roll plans back. Upgrade or \
                  stop them",
-            some_names(&targets)
+            format_truncated_names(&targets)
         )
     } else if outdated.complete {
         return Ok(());
@@ -221,14 +223,14 @@ async fn submit_standby_root(api: &AgentApi, envelope: &[u8], genesis: Digest) -
     let conduct = api.conduct().map_err(|_| reject_root(api, &RootRefusal::STANDBY_TOO_SOON))?;
     let digest = Envelope::from_json(envelope).map(|it| Digest::of(it.unverified_body())).ok();
     if let Some(StandbyRootSummary { epoch, digest, .. }) =
-        conduct.standby().find(|root| Some(root.digest) == digest)
+        conduct.standby_roots().find(|root| Some(root.digest) == digest)
     {
         return Ok(
             Json(QueuedRootResponse { epoch, digest, status: "committed", envelope: None }).into_response()
         );
     }
     let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
-    let parties = (api.members.parties(&in_force), &*operations);
+    let parties = (api.members.epoch_context(&in_force), &*operations);
     let checked = conduct.check_standby(envelope, parties, genesis, Some(clock::wall_clock()));
     let StandbyRootSummary { epoch, digest, .. } = checked.map_err(|why| reject_root(api, &why))?;
     let command = ControlCommand::Root { envelope: envelope.to_vec() };
@@ -254,7 +256,7 @@ fn reject_root(api: &AgentApi, why: &RootRefusal) -> ApiError {
     }
 }
 
-async fn root(
+async fn get_root(
     State(api): State<AgentApi>,
     path: Result<Path<u64>, PathRejection>,
 ) -> Result<Json<Envelope>, ApiError> {
@@ -290,7 +292,7 @@ mod tests {
     const UNNAMED_POLL: &str = "/v1/heads?shard=0&after=0&wait=0";
 
     /// Creates a replica that has run under these rules for a long time.
-    fn running_under(rules: Rules) -> ApiHarness {
+    fn replica_with_rules(rules: Rules) -> ApiHarness {
         let mut replica = ApiHarness::new();
         let genesis = Genesis { rules, ..replica.api.in_force.borrow().genesis.clone() };
         replica.api.in_force = watch::channel(ActivePolicies::new(&genesis)).1;
@@ -298,7 +300,7 @@ mod tests {
         replica
     }
 
-    fn root_with(rules: Rules) -> Vec<u8> {
+    fn root_with_rules(rules: Rules) -> Vec<u8> {
         signed_envelope(
             ROOT_TYPE,
             Root { rules: Some(rules.number()), ..next_root() }.to_bytes(),
@@ -308,23 +310,23 @@ mod tests {
 
     /// Checks that the upgrade to rules 3 is rejected with the `expected` text, and accepted when forced.
     async fn assert_needs_force(replica: &mut ApiHarness, expected: &str) {
-        let (status, body) = replica.post("/v1/roots", root_with(Rules::Three)).await;
+        let (status, body) = replica.post("/v1/roots", root_with_rules(Rules::Three)).await;
         assert_eq!(status, StatusCode::CONFLICT, "{body}");
         assert!(
             body["error"].as_str().is_some_and(|why| why.contains(expected) && why.contains("--force")),
             "{body}"
         );
         assert_eq!(replica.rejection_count("outdated_agents"), 1);
-        let (status, body) = replica.post("/v1/roots?force=true", root_with(Rules::Three)).await;
+        let (status, body) = replica.post("/v1/roots?force=true", root_with_rules(Rules::Three)).await;
         assert_eq!((status, &body["status"]), (StatusCode::OK, &json!("accepted")));
     }
 
     #[tokio::test]
-    async fn an_old_agent_blocks_the_move_and_its_target_is_named() {
+    async fn an_outdated_agent_blocks_a_rules_upgrade_and_the_error_names_its_target() {
         for (name, value) in
             [(TARGET_HEADER, target().to_string()), (AGENT_HEADER, agent_key().public().id().to_string())]
         {
-            let mut replica = running_under(Rules::Two);
+            let mut replica = replica_with_rules(Rules::Two);
             let mut headers = HeaderMap::new();
             headers.insert(name, value.parse().expect("a value"));
             replica.api.heard.record_supported_rules(&headers, false, wall_clock());
@@ -337,29 +339,29 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unnamed_agent_blocks_the_move_but_the_cli_does_not() {
-        let mut replica = running_under(Rules::Two);
+    async fn an_unnamed_agent_blocks_a_rules_upgrade_but_the_cli_does_not() {
+        let mut replica = replica_with_rules(Rules::Two);
         replica.get("/v1/heads").await;
-        assert_eq!(replica.post("/v1/roots", root_with(Rules::Three)).await.0, StatusCode::OK);
+        assert_eq!(replica.post("/v1/roots", root_with_rules(Rules::Three)).await.0, StatusCode::OK);
         replica.get(UNNAMED_POLL).await;
         assert_needs_force(&mut replica, "an unnamed target").await;
     }
 
     #[tokio::test]
-    async fn a_replica_that_has_just_started_refuses_the_move() {
-        let mut replica = running_under(Rules::Two);
+    async fn a_replica_that_has_just_started_refuses_a_rules_upgrade() {
+        let mut replica = replica_with_rules(Rules::Two);
         replica.api.heard = AgentActivity::default();
         assert_needs_force(&mut replica, "started less than 60 s ago").await;
     }
 
     #[tokio::test]
-    async fn old_agents_block_no_other_root() {
+    async fn outdated_agents_block_only_roots_that_require_upgraded_agents() {
         for (before, after) in
             [(Rules::One, Rules::Two), (Rules::Two, Rules::Two), (Rules::Three, Rules::Three)]
         {
-            let mut replica = running_under(before);
+            let mut replica = replica_with_rules(before);
             replica.get(UNNAMED_POLL).await;
-            let (status, body) = replica.post("/v1/roots", root_with(after)).await;
+            let (status, body) = replica.post("/v1/roots", root_with_rules(after)).await;
             assert!(status.is_success(), "{before} to {after}: {body}");
         }
     }
@@ -405,9 +407,9 @@ mod tests {
         envelope = serde_json::to_vec(&body["envelope"]).expect("it is an envelope");
         for key in &replica_keys()[1..3] {
             let before = verified_root();
-            let next =
-                VerifiedRoot::following(before.as_predecessor(), &envelope).expect("it is a valid successor");
-            envelope = next.accept(key).to_json();
+            let next = VerifiedRoot::verify_successor(before.as_predecessor(), &envelope)
+                .expect("it is a valid successor");
+            envelope = next.add_replica_signature(key).to_json();
         }
         let (status, body) = replica.post("/v1/roots", envelope.clone()).await;
         assert_eq!((status, &body["status"]), (StatusCode::ACCEPTED, &json!("queued")));
@@ -415,8 +417,8 @@ mod tests {
 
         // A client that missed the start of the new epoch may resubmit the root.
         let mut roots = roots();
-        roots.follow(&envelope).expect("the root was accepted");
-        replica.update_feed(|feed| *feed = Feed::of(roots, [target()]));
+        roots.append_successor(&envelope).expect("the root was accepted");
+        replica.update_feed(|feed| *feed = Feed::with_roots(roots, [target()]));
         let (status, body) = replica.post("/v1/roots", envelope).await;
         assert_eq!((status, &body["status"]), (StatusCode::OK, &json!("committed")));
         let (status, root) = replica.get("/v1/roots/2").await;

@@ -13,7 +13,7 @@ use quorate_api::routes;
 use quorate_documents::roster::Roster;
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route(routes::ROSTER, get(roster))
+    Router::new().route(routes::ROSTER, get(get_shard_roster))
 }
 
 #[cfg(test)]
@@ -30,11 +30,11 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         .error_responses(&[(400, "The shard is not a number")]);
 }
 
-async fn roster(
+async fn get_shard_roster(
     State(api): State<AgentApi>,
     path: Result<Path<u16>, PathRejection>,
 ) -> Result<Json<Roster>, ApiError> {
     let Path(shard) = path?;
     let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
-    Ok(Json(quorate_knowledge::fold::roster(shard.into(), &in_force.genesis, &operations)))
+    Ok(Json(quorate_knowledge::fold::build_roster(shard.into(), &in_force.genesis, &operations)))
 }

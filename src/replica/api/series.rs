@@ -57,7 +57,7 @@ struct SeriesActivity {
 impl SeriesActivity {
     /// Builds the activity record of a series that no policy or target selects, as if the series had been
     /// reported.
-    fn unselected(series: &UnselectedSeries, window: Millis) -> Self {
+    fn from_unselected(series: &UnselectedSeries, window: Millis) -> Self {
         let statistics = series.kind.statistics().iter().copied().collect();
         let before = (series.apart > Millis::ZERO).then(|| series.last.minus(series.apart.max(window)));
         let of = |time| WindowIndex::containing(time, window);
@@ -67,7 +67,7 @@ impl SeriesActivity {
 
 impl KnownSeries {
     /// Records the series of a closed window, and evicts the least recently seen ones to keep at most `most`.
-    pub fn see(&mut self, closed: &MergedWindow, most: usize) {
+    pub fn record_window(&mut self, closed: &MergedWindow, most: usize) {
         for (key, statistics) in &closed.series {
             let last = closed.window;
             match self.reported.get_mut(key) {
@@ -98,14 +98,15 @@ impl KnownSeries {
 fn served_series(key: &SeriesKey, known: &SeriesActivity, window: Millis) -> ServedSeries {
     // A series attribute overrides a resource attribute of the same name.
     let attributes = key.resource.iter().chain(&key.attributes);
-    let attributes = attributes.filter_map(|(name, value)| Some((name.clone(), json(value)?))).collect();
+    let attributes =
+        attributes.filter_map(|(name, value)| Some((name.clone(), attribute_to_json(value)?))).collect();
     let statistics = known.statistics.iter().map(|statistic| statistic.as_str().to_owned()).collect();
     let apart = known.before.map(|before| known.last.close(window).since(before.close(window)));
     let (source, name) = (key.source.clone(), key.name.clone());
     ServedSeries { source, name, attributes, statistics, apart_ms: apart.map(Millis::as_millis) }
 }
 
-fn json(value: &AttributeValue) -> Option<Value> {
+fn attribute_to_json(value: &AttributeValue) -> Option<Value> {
     match value {
         AttributeValue::Text(text) => Some(text.clone().into()),
         AttributeValue::Bool(truth) => Some((*truth).into()),
@@ -158,7 +159,7 @@ impl SeriesListBody {
             reported.iter().take_while(|_| from == 0).map(|(key, known)| served_series(key, known, window));
         let others = unselected[from..end].iter().filter_map(|series| {
             let key = Some(series.key()).filter(|key| !reported.contains_key(key))?;
-            Some(served_series(&key, &SeriesActivity::unselected(series, window), window))
+            Some(served_series(&key, &SeriesActivity::from_unselected(series, window), window))
         });
         let mut piece = Vec::new();
         if from == 0 {
@@ -201,6 +202,14 @@ impl HttpBody for SeriesListBody {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl KnownSeries {
+    pub fn see(&mut self, closed: &MergedWindow, most: usize) {
+        self.record_window(closed, most);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -234,7 +243,7 @@ mod tests {
         SeriesKey { source, name: name.to_owned(), attributes: attributes.into(), resource }
     }
 
-    fn closed(window: u64, names: &[&str]) -> MergedWindow {
+    fn closed_window(window: u64, names: &[&str]) -> MergedWindow {
         MergedWindow {
             window: WindowIndex::new(window),
             cycle: CycleNumber::new(window),
@@ -253,12 +262,12 @@ mod tests {
         let mut known = KnownSeries::default();
         let names =
             |known: &KnownSeries| known.reported.keys().map(|key| key.name.clone()).collect::<Vec<_>>();
-        known.see(&closed(1, &["a", "b"]), 3);
-        known.see(&closed(2, &["b", "c"]), 3);
+        known.record_window(&closed_window(1, &["a", "b"]), 3);
+        known.record_window(&closed_window(2, &["b", "c"]), 3);
         assert_eq!(names(&known), ["a", "b", "c"]);
-        known.see(&closed(3, &["d"]), 3);
+        known.record_window(&closed_window(3, &["d"]), 3);
         assert_eq!(names(&known), ["b", "c", "d"], "the least recently seen series is evicted");
-        known.see(&closed(4, &["e", "f", "g", "h"]), 3);
+        known.record_window(&closed_window(4, &["e", "f", "g", "h"]), 3);
         assert_eq!(names(&known).len(), 3);
     }
 
@@ -267,7 +276,7 @@ mod tests {
         let window = Millis::from_secs(10);
         for posted in [1, SERIES_PER_CHUNK, 2 * SERIES_PER_CHUNK + 1] {
             let mut monitor = Monitor::new(
-                MonitorParameters::of(Rules::Two, &Parameters::for_window(window)),
+                MonitorParameters::from_cluster_parameters(Rules::Two, &Parameters::for_window(window)),
                 UnixMillis::ZERO,
             );
             monitor.select(Arc::new(SeriesSelection::new([])));
@@ -284,7 +293,7 @@ mod tests {
                 unselected: Arc::new(monitor.unselected().cloned().collect()),
                 ..KnownSeries::default()
             };
-            known.see(&closed(1, &["0", "reported"]), 3);
+            known.record_window(&closed_window(1, &["0", "reported"]), 3);
             let pieces =
                 SeriesListBody { known: Arc::new(known), rules: 2, window, next: Some(0), has_series: false };
             let body = axum::body::to_bytes(Body::new(pieces), usize::MAX).await.expect("the body is finite");

@@ -23,7 +23,9 @@ use quorate_runtime::clock::wall_clock;
 use quorate_types::{MAX_ENVELOPE_BYTES, TargetId};
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route(routes::STATE_REPORTS, post(receive)).layer(DefaultBodyLimit::max(MAX_ENVELOPE_BYTES))
+    Router::new()
+        .route(routes::STATE_REPORTS, post(post_state_report))
+        .layer(DefaultBodyLimit::max(MAX_ENVELOPE_BYTES))
 }
 
 #[cfg(test)]
@@ -50,7 +52,7 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         ]);
 }
 
-async fn receive(
+async fn post_state_report(
     State(api): State<AgentApi>,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<(StatusCode, Json<StateReportResponse>), ApiError> {
@@ -80,8 +82,9 @@ async fn receive(
         let Some(index) = genesis.target_index(target).filter(is_bound) else { continue };
         let counts =
             api.heard.record_report(target, signer, observation.found != TargetReadResult::Unreadable, now);
-        let is_news =
-            beliefs.get(index).is_some_and(|it| it.is_news(&genesis.targets[index].kind, observation));
+        let is_news = beliefs
+            .get(index)
+            .is_some_and(|it| it.would_change_state(&genesis.targets[index].kind, observation));
         if counts && is_news && genesis.rules.observes_targets() {
             news.push(target.clone());
         }

@@ -191,7 +191,7 @@ mod tests {
     }
 
     /// Simulates consensus accepting `count` submissions without ordering them.
-    async fn take(submissions: &mut Submissions, count: usize) {
+    async fn accept_submissions(submissions: &mut Submissions, count: usize) {
         for _ in 0..count {
             let CommandSubmission { answer, .. } = submissions.next().await.expect("a submission is queued");
             answer.send(Ok(())).expect("the submitter is waiting");
@@ -213,7 +213,7 @@ mod tests {
             };
             tokio::select! {
                 answer = submitter.submit(kind, signer, command) => answers.push(answer),
-                () = async { loop { take(submissions, 1).await } } => {}
+                () = async { loop { accept_submissions(submissions, 1).await } } => {}
             }
         }
         answers
@@ -296,7 +296,7 @@ mod tests {
         // A duplicate of a pending document needs no second slot. A new document exceeds the quota.
         assert_eq!(flood(&submitter, &mut submissions, kind, key(0), 0..1).await, [Ok(())]);
         assert!(flood(&submitter, &mut submissions, kind, key(0), most..most + 1).await[0].is_err());
-        submitter.waiting().ordered([digests[0]]);
+        submitter.waiting().mark_ordered([digests[0]]);
         // A duplicate of an ordered document needs no slot.
         assert_eq!(flood(&submitter, &mut submissions, kind, key(0), 0..1).await, [Ok(())]);
         let rejected = submitter.submit(kind, key(0), receipt(most));

@@ -71,7 +71,7 @@ pub(crate) fn genesis() -> Genesis {
 }
 
 /// Creates the API state of a replica that has not committed any block.
-pub fn api_over(feed: watch::Receiver<Arc<Feed>>) -> (AgentApi, Submissions) {
+pub fn api_with_feed(feed: watch::Receiver<Arc<Feed>>) -> (AgentApi, Submissions) {
     let operators = verified_root().operators().clone();
     let state =
         ReplicatedState::new(genesis(), committee(), operators.clone()).expect("the genesis is valid");
@@ -83,7 +83,7 @@ pub fn api_over(feed: watch::Receiver<Arc<Feed>>) -> (AgentApi, Submissions) {
         in_force: watch::channel(ActivePolicies::new(&genesis())).1,
         // A watch channel's value stays readable after its sender is dropped.
         operations: watch::channel(Arc::new(state.operations().clone())).1,
-        beliefs: watch::channel(Arc::new(state.belief(0).into_iter().collect())).1,
+        beliefs: watch::channel(Arc::new(state.target_view(0).into_iter().collect())).1,
         requests: watch::channel(Arc::default()).1,
         series: watch::channel(Arc::default()).1,
         evidence: watch::channel(Arc::default()).1,
@@ -101,7 +101,7 @@ impl ApiHarness {
     pub(super) fn new() -> Self {
         let (feed, seen) = watch::channel(Arc::new(Feed::new(verified_root(), [target()])));
         let (requests, outcomes) = watch::channel(Arc::default());
-        let (api, submissions) = api_over(seen);
+        let (api, submissions) = api_with_feed(seen);
         let (operations, ordered) = watch::channel(Arc::clone(&api.operations.borrow()));
         let api = AgentApi { requests: outcomes, operations: ordered, ..api };
         let submissions = Some(submissions);
@@ -116,7 +116,7 @@ impl ApiHarness {
     /// Marks the agent's receipt with this counter as logged.
     pub(super) fn log_receipt(&self, counter: u64) {
         let taken = |operations: &mut Arc<OperatorState>| {
-            Arc::make_mut(operations).take_receipt_counter(0, agent_key().public().id(), counter)
+            Arc::make_mut(operations).consume_receipt_counter(0, agent_key().public().id(), counter)
         };
         self.operations
             .send_modify(|operations| assert!(taken(operations).is_some(), "it is not logged yet"));
@@ -128,7 +128,7 @@ impl ApiHarness {
         let mut state =
             ReplicatedState::new(genesis(), committee(), operators).expect("the genesis is valid");
         let command = ControlCommand::OperatorRequest { envelope: envelope.to_vec() }.encode();
-        state.apply(&command.head, &SharedBody::of(&command.body));
+        state.apply(&command.head, &SharedBody::new(&command.body));
         self.operations.send_replace(Arc::new(state.operations().clone()));
     }
 
@@ -142,7 +142,7 @@ impl ApiHarness {
     /// Records `change` in the request log as committed at `height`.
     pub(super) fn record_change(&self, change: &FoldChange, height: Height) {
         self.requests.send_modify(|log| {
-            Arc::make_mut(log).note(change, height);
+            Arc::make_mut(log).record_outcome(change, height);
         });
     }
 
@@ -151,7 +151,7 @@ impl ApiHarness {
         let mut state = ReplicatedState::new(genesis(), committee(), verified_root().operators().clone())
             .expect("the genesis is valid");
         let command = ControlCommand::Evidence(evidence).encode();
-        state.apply(&command.head, &SharedBody::of(&command.body));
+        state.apply(&command.head, &SharedBody::new(&command.body));
         self.api.evidence = watch::channel(Arc::new(state.evidence().clone())).1;
     }
 
@@ -187,7 +187,7 @@ impl ApiHarness {
         let control = async {
             while let Some(CommandSubmission { command, answer, .. }) = submissions.next().await {
                 self.taken.push(
-                    ControlCommand::decode(command.head(), &SharedBody::of(command.body()))
+                    ControlCommand::decode(command.head(), &SharedBody::new(command.body()))
                         .expect("the command decodes"),
                 );
                 answer.send(self.answer).expect("the submitter is waiting");

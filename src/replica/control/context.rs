@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::{
     ControlTask, endorsements::ConsensusRequestSender, events::ReplicaEventEmitter, feed::FeedPublisher,
-    oversight::Oversight, store::StoreHandle, windows::WindowCloser,
+    oversight::DrillAndHealthTracker, store::StoreHandle, windows::WindowCloser,
 };
 use crate::{
     api::Submissions, event::ReplicaEvent, external::ExternalState, gate::Gate, metrics::Metrics,
@@ -84,7 +84,12 @@ impl ControlContext {
             status,
             events: ReplicaEventEmitter::new(me, committee, parameters.window, event_sender),
             store: StoreHandle(store),
-            oversight: Oversight::new(me, self.injected_fault, self.data_dir, clock::wall_clock()),
+            oversight: DrillAndHealthTracker::new(
+                me,
+                self.injected_fault,
+                self.data_dir,
+                clock::wall_clock(),
+            ),
             consensus,
             links,
             outside,

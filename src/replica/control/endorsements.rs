@@ -78,7 +78,7 @@ impl ConsensusRequestSender {
     }
 
     /// Submits a receipt or operator request, already verified by the API, for ordering.
-    pub(super) async fn order(&self, submission: CommandSubmission) {
+    pub(super) async fn submit_for_ordering(&self, submission: CommandSubmission) {
         let CommandSubmission { command, share, answer } = submission;
         self.request(ConsensusRequest::Submit { share, command, answer: Some(answer) }).await;
     }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-use crate::event::{ReplicaEvent, describe};
+use crate::event::{ReplicaEvent, describe_alarm};
 use quorate_cycle::{CycleAlarm, CycleResult};
 use quorate_documents::{certified::Certified, finding::Finding, genesis::policies_digest, plan::Plan};
 use quorate_knowledge::{
@@ -64,29 +64,29 @@ impl ReplicaEventEmitter {
         }
     }
 
-    pub(super) fn ready(&mut self, http: String, height: Height) {
+    pub(super) fn emit_ready(&mut self, http: String, height: Height) {
         self.push(ReplicaEvent::Ready { replica: self.replica.clone(), http, height });
     }
 
-    pub(super) fn checkpoint(&mut self, height: Height, state: Digest) {
+    pub(super) fn emit_checkpoint(&mut self, height: Height, state: Digest) {
         self.push(ReplicaEvent::Checkpoint { replica: self.replica.clone(), height, state });
     }
 
-    pub(super) fn installed(&mut self, height: Height, state: Digest) {
+    pub(super) fn emit_state_installed(&mut self, height: Height, state: Digest) {
         self.push(ReplicaEvent::Installed { replica: self.replica.clone(), height, state });
     }
 
-    pub(super) fn diverged(&mut self, detail: String) {
+    pub(super) fn emit_divergence_alarm(&mut self, detail: String) {
         let replica = self.replica.clone();
         self.push(ReplicaEvent::Alarm { by: replica.clone(), replica, detail });
     }
 
-    pub(super) fn alarm(&mut self, by: &str, alarm: &CycleAlarm) {
+    pub(super) fn emit_alarm(&mut self, by: &str, alarm: &CycleAlarm) {
         let (replica, by) = (self.replica.clone(), by.to_owned());
-        self.push(ReplicaEvent::Alarm { replica, by, detail: describe(alarm) });
+        self.push(ReplicaEvent::Alarm { replica, by, detail: describe_alarm(alarm) });
     }
 
-    pub(super) fn plans_derived(&mut self, decided: &CycleResult) {
+    pub(super) fn emit_plans_derived(&mut self, decided: &CycleResult) {
         for (digest, plan) in &decided.plans {
             self.push(ReplicaEvent::PlanDerived {
                 replica: self.replica.clone(),
@@ -99,7 +99,7 @@ impl ReplicaEventEmitter {
         }
     }
 
-    pub(super) fn certified(&mut self, plan: &Certified<Plan>) {
+    pub(super) fn emit_plan_certified(&mut self, plan: &Certified<Plan>) {
         self.push(ReplicaEvent::PlanCertified {
             replica: self.replica.clone(),
             cycle: plan.document().seq,
@@ -117,9 +117,9 @@ impl ReplicaEventEmitter {
     ) {
         for change in changes {
             match change {
-                FoldChange::WindowClosed(closed) => self.window_closed(closed),
+                FoldChange::WindowClosed(closed) => self.emit_window_closed(closed),
                 FoldChange::Found { cycle, finding } => self.record_finding(*cycle, finding),
-                FoldChange::PlanLogged(plan) => self.plan_logged(plan, since_close(plan.document().seq)),
+                FoldChange::PlanLogged(plan) => self.emit_plan_logged(plan, since_close(plan.document().seq)),
                 FoldChange::ReceiptLogged { receipt, .. } => self.push(ReplicaEvent::ReceiptLogged {
                     replica: self.replica.clone(),
                     target: receipt.target.clone(),
@@ -142,7 +142,7 @@ impl ReplicaEventEmitter {
                     self.push(ReplicaEvent::OperatorRequest { replica, operator, digest, request });
                 }
                 FoldChange::OperatorRequestRefused { request, why } => {
-                    self.request_refused(request.as_ref(), why);
+                    self.emit_request_refused(request.as_ref(), why);
                 }
                 FoldChange::PoliciesChanged(change) => self.push(ReplicaEvent::PoliciesChanged {
                     replica: self.replica.clone(),
@@ -151,7 +151,7 @@ impl ReplicaEventEmitter {
                     signed_by: change.signed_by.keys().cloned().collect(),
                     targets: change.targets.clone(),
                 }),
-                FoldChange::EvidenceLogged(evidence) => self.evidence(evidence),
+                FoldChange::EvidenceLogged(evidence) => self.emit_evidence(evidence),
                 FoldChange::Conduct(fact) => {
                     let (replica, fact) = (self.replica.clone(), (**fact).clone());
                     self.push(ReplicaEvent::Conduct { replica, fact });
@@ -169,7 +169,7 @@ impl ReplicaEventEmitter {
                     let (replicas, next) = (next.committee().size().replicas(), next.committee().epoch());
                     self.push(ReplicaEvent::EpochEnded { replica: self.replica.clone(), next, replicas });
                 }
-                FoldChange::Target { target, fact } => log_fact(target, fact),
+                FoldChange::Target { target, fact } => log_target_change(target, fact),
                 FoldChange::RootRefused(why) => tracing::warn!(
                     target: LOG_TARGET, %why, "an ordered root was rejected and does not start an epoch"
                 ),
@@ -186,7 +186,7 @@ impl ReplicaEventEmitter {
         }
     }
 
-    fn window_closed(&mut self, closed: &MergedWindow) {
+    fn emit_window_closed(&mut self, closed: &MergedWindow) {
         self.push(ReplicaEvent::WindowFinal {
             replica: self.replica.clone(),
             cycle: closed.cycle,
@@ -212,7 +212,7 @@ impl ReplicaEventEmitter {
         });
     }
 
-    fn plan_logged(&mut self, plan: &Certified<Plan>, since_close: Millis) {
+    fn emit_plan_logged(&mut self, plan: &Certified<Plan>, since_close: Millis) {
         let Plan { seq, target, .. } = plan.document();
         self.push(ReplicaEvent::PlanLogged {
             replica: self.replica.clone(),
@@ -224,7 +224,7 @@ impl ReplicaEventEmitter {
         });
     }
 
-    fn request_refused(&mut self, request: Option<&(Digest, String)>, why: &OperatorRefusal) {
+    fn emit_request_refused(&mut self, request: Option<&(Digest, String)>, why: &OperatorRefusal) {
         tracing::warn!(target: LOG_TARGET, ?request, %why, "an ordered operator request was rejected and has no effect");
         if let Some((digest, operator)) = request {
             self.push(ReplicaEvent::OperatorRequestRefused {
@@ -236,7 +236,7 @@ impl ReplicaEventEmitter {
         }
     }
 
-    fn evidence(&mut self, evidence: &VerifiedEvidence) {
+    fn emit_evidence(&mut self, evidence: &VerifiedEvidence) {
         if !self.is_replaying {
             trace_evidence(evidence);
         }
@@ -278,7 +278,7 @@ fn trace_evidence(evidence: &VerifiedEvidence) {
     );
 }
 
-fn log_fact(target: &quorate_types::TargetId, fact: &TargetFact) {
+fn log_target_change(target: &quorate_types::TargetId, fact: &TargetFact) {
     match fact {
         TargetFact::Observed(state) => {
             tracing::debug!(target: LOG_TARGET, %target, %state, "observed a target");

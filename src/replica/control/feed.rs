@@ -23,8 +23,8 @@ impl FeedPublisher {
     pub(super) fn restore_from(&self, state: &ReplicatedState) {
         self.publish(|feed| {
             feed.set_targets(present_targets(state));
-            feed.restart_plans(state.newest_plans().cloned());
-            feed.keep_advice_of(&state.genesis().policies);
+            feed.replace_plans(state.newest_plans().cloned());
+            feed.retain_advice_for(&state.genesis().policies);
         });
     }
 
@@ -44,7 +44,7 @@ impl FeedPublisher {
                 feed.set_targets(present_targets(state));
                 // The head of a target that was added again can name a plan from before its removal.
                 state.newest_plans().for_each(|plan| feed.insert_plan(Arc::clone(plan)));
-                feed.keep_advice_of(&state.genesis().policies);
+                feed.retain_advice_for(&state.genesis().policies);
             }
             for change in changes {
                 if let FoldChange::PlanLogged(plan) = change {
@@ -62,13 +62,13 @@ impl FeedPublisher {
         self.publish(|feed| feed.keep_bundle(Arc::clone(bundle)));
     }
 
-    pub(super) fn head(&self, head: Certified<Head>) {
+    pub(super) fn publish_head(&self, head: Certified<Head>) {
         self.publish(|feed| {
             feed.publish_head(head);
         });
     }
 
-    pub(super) fn advice(&self, policy: &str, advice: Certified<Advice>) {
+    pub(super) fn publish_advice(&self, policy: &str, advice: Certified<Advice>) {
         self.publish(|feed| feed.publish_advice(policy, advice));
     }
 

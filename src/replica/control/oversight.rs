@@ -9,8 +9,8 @@ use tokio::sync::watch;
 use super::endorsements::ConsensusRequestSender;
 use crate::{
     drill::LocalDrill,
-    pace::PaceLog,
-    vitals::{VitalInputs, Vitals},
+    pace::PerformanceHistory,
+    vitals::{HealthMeasurementInputs, HealthTrends},
 };
 use quorate_api::status::{DrillReport, Vital};
 use quorate_consensus::TimerAdjustment;
@@ -29,29 +29,30 @@ use quorate_types::{CycleNumber, Millis, ReplicaIndex, UnixMillis};
 
 const LOG_TARGET: &str = "quorate::replica::control::oversight";
 
-pub(super) struct Oversight {
+pub(super) struct DrillAndHealthTracker {
     me: ReplicaIndex,
     /// The adjustment of view timeouts that was last sent to consensus. It depends on the replicas' conduct.
     caution: TimerAdjustment,
-    pub(super) pace: PaceLog,
+    pub(super) pace: PerformanceHistory,
     drill: Option<(LocalDrill, Stopwatch)>,
     /// The channel that publishes the drill's injected fault to the store and the ingest endpoint.
     injected_fault: watch::Sender<Option<DrillFault>>,
-    vitals: Vitals,
+    vitals: HealthTrends,
     /// The time when the health indicators were last measured.
     measured: UnixMillis,
     /// The directory that contains the journal.
     journal_dir: PathBuf,
 }
 
-impl Oversight {
+impl DrillAndHealthTracker {
     pub(super) fn new(
         me: ReplicaIndex,
         injected_fault: watch::Sender<Option<DrillFault>>,
         journal_dir: PathBuf,
         now: UnixMillis,
     ) -> Self {
-        let (caution, pace, vitals) = (TimerAdjustment::default(), PaceLog::default(), Vitals::default());
+        let (caution, pace, vitals) =
+            (TimerAdjustment::default(), PerformanceHistory::default(), HealthTrends::default());
         Self { me, caution, pace, drill: None, injected_fault, vitals, measured: now, journal_dir }
     }
 
@@ -64,14 +65,14 @@ impl Oversight {
         now: UnixMillis,
     ) {
         let parameters = state.genesis().parameters;
-        self.pace.committed(&folded.block, now);
+        self.pace.record_commit(&folded.block, now);
         for change in &folded.changes {
             if let FoldChange::WindowClosed(closed) = change {
-                self.pace.cycle_ran(now.since(closed.window.close(parameters.window)), now);
+                self.pace.record_cycle(now.since(closed.window.close(parameters.window)), now);
             } else if let FoldChange::PlanLogged(plan) = change {
-                self.pace.plan_logged(since_close(plan.document().seq), now);
+                self.pace.record_logged_plan(since_close(plan.document().seq), now);
             } else if let FoldChange::PlanRefused { why: PlanRefusal::Late, .. } = change {
-                self.pace.plan_lost(now);
+                self.pace.record_late_plan(now);
             } else if let FoldChange::Conduct(fact) = change
                 && let ConductFact::DrillBegan { .. } = **fact
                 && let Some(record) = state.conduct().and_then(ConductState::drill)
@@ -85,13 +86,13 @@ impl Oversight {
 
     /// Sends the view timeout adjustment to consensus if it has changed. If a drill's injected fault has
     /// changed, sends it to consensus, the store and the ingest endpoint.
-    pub(super) async fn sync_precautions_and_faults(
+    pub(super) async fn sync_timeouts_and_faults(
         &mut self,
         cycle: &Cycle,
         links: &LinksStatus,
         consensus: &ConsensusRequestSender,
     ) {
-        let (state, caution) = (cycle.state(), cycle.caution());
+        let (state, caution) = (cycle.state(), cycle.timer_adjustment());
         if caution != self.caution {
             self.caution = caution.clone();
             consensus.request(ConsensusRequest::Heed(caution)).await;
@@ -134,7 +135,7 @@ impl Oversight {
             return None;
         }
         let disk = rustix::fs::statvfs(&self.journal_dir).ok();
-        let measured = VitalInputs {
+        let measured = HealthMeasurementInputs {
             consensus,
             links,
             commit_time: self.pace.commit_time(std::mem::replace(&mut self.measured, now)),

@@ -259,8 +259,8 @@ impl ControlFixture {
     }
 
     /// Returns a checkpoint for the newest block, with the reference cycle's state.
-    fn certified(&self) -> (StableCheckpoint, StateSnapshot) {
-        let snapshot = StateSnapshot::of(&self.reference.snapshot()).expect("small");
+    fn reference_checkpoint(&self) -> (StableCheckpoint, StateSnapshot) {
+        let snapshot = StateSnapshot::from_bytes(&self.reference.snapshot()).expect("small");
         let QuorumCertificate { view, height, block, .. } = self.tip.clone();
         let checkpoint = Checkpoint { height, view, block, state: snapshot.id() };
         let certificate = CheckpointCertificate { checkpoint, signatures: Vec::new() };
@@ -288,8 +288,8 @@ async fn a_diverged_replica_reports_it_and_endorses_nothing_until_it_installs_th
     }
     assert!(before > 0, "heads are derived");
 
-    let (certified, _) = rig.certified();
-    let own = StateSnapshot::of(b"something else").expect("small").id();
+    let (certified, _) = rig.reference_checkpoint();
+    let own = StateSnapshot::from_bytes(b"something else").expect("small").id();
     rig.send_event(ConsensusEvent::Diverged { certified, own }).await;
     rig.wait_for_status("why it is not ready", reports_diverged).await;
     let is_alarm =
@@ -303,7 +303,7 @@ async fn a_diverged_replica_reports_it_and_endorses_nothing_until_it_installs_th
     }
     assert!(held > 0, "heads were derived meanwhile");
 
-    let (checkpoint, snapshot) = rig.certified();
+    let (checkpoint, snapshot) = rig.reference_checkpoint();
     let height = checkpoint.height();
     rig.send_event(ConsensusEvent::Installed { checkpoint, snapshot }).await;
     rig.wait_for_status("that the divergence is resolved", |status| !reports_diverged(status)).await;
@@ -394,7 +394,7 @@ async fn a_window_that_started_closing_under_old_policies_is_partial_for_unnamed
     const STARTED_AT: UnixMillis = UnixMillis::new(1_000_000_000);
     let genesis = genesis();
     let window = genesis.parameters.window;
-    let parameters = MonitorParameters::of(genesis.rules, &genesis.parameters);
+    let parameters = MonitorParameters::from_cluster_parameters(genesis.rules, &genesis.parameters);
     let (monitor, _) = task::spawn(Monitor::new(parameters, STARTED_AT), || STARTED_AT);
     let series = SeriesKey {
         source: SourceId::new("unnamed").expect("a valid name"),
@@ -418,13 +418,13 @@ async fn a_window_that_started_closing_under_old_policies_is_partial_for_unnamed
 
     let mut windows = WindowCloser::new(monitor.clone(), genesis.parameters, STARTED_AT);
     let closes = |windows: u64| STARTED_AT.plus(window.times(windows)).plus(genesis.parameters.grace);
-    windows.close_due(closes(1)).await;
+    windows.close_due_windows(closes(1)).await;
     let root = verified_root();
     windows.apply_policies(
         &ReplicatedState::new(genesis.clone(), root.committee().clone(), root.operators().clone())
             .expect("the genesis is valid"),
     );
-    windows.close_due(closes(2)).await;
+    windows.close_due_windows(closes(2)).await;
     for anything in [true, false] {
         let (_, closed) = windows.next().await;
         let unseen = closed.expect("it was open").unseen;

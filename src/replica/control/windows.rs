@@ -46,15 +46,15 @@ impl WindowCloser {
     /// Applies the policies in force, which may have changed the sources, the series and the timing.
     pub(super) fn apply_policies(&mut self, state: &ReplicatedState) {
         let genesis = state.genesis();
-        self.reporting.retime(genesis.parameters);
+        self.reporting.set_parameters(genesis.parameters);
         self.closings_under_old_policies = self.closings.len();
-        self.monitor.name_sources(genesis);
+        self.monitor.set_sources_from_genesis(genesis);
         self.monitor.select(Arc::clone(state.selection()));
     }
 
     /// Starts closing the windows whose grace period has passed.
-    pub(super) async fn close_due(&mut self, now: UnixMillis) {
-        while let Some(window) = self.reporting.due(now) {
+    pub(super) async fn close_due_windows(&mut self, now: UnixMillis) {
+        while let Some(window) = self.reporting.take_due_window(now) {
             self.closings.extend(self.monitor.begin_close(window).await);
         }
     }
@@ -65,7 +65,7 @@ impl WindowCloser {
     /// Never resolves if no window is pending. This method is cancel safe.
     pub(super) async fn next(&mut self) -> (WindowIndex, Option<WindowResult>) {
         let Some(oldest) = self.closings.front_mut() else { return std::future::pending().await };
-        let (window, mut closed) = (oldest.window(), oldest.closed().await.ok());
+        let (window, mut closed) = (oldest.window(), oldest.wait_until_closed().await.ok());
         self.closings.pop_front();
         let by_other_policies = self.closings_under_old_policies > 0;
         self.closings_under_old_policies = self.closings_under_old_policies.saturating_sub(1);
@@ -76,7 +76,7 @@ impl WindowCloser {
     }
 
     /// Returns the series that are received but not included in reports.
-    pub(super) fn unselected(&self) -> Arc<Vec<UnselectedSeries>> {
+    pub(super) fn unselected_series(&self) -> Arc<Vec<UnselectedSeries>> {
         self.monitor.counters().unselected()
     }
 

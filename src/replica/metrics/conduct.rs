@@ -64,10 +64,10 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapsho
     )?;
     let help = "1 while a health measurement has slowed down or will reach its limit within 14 days";
     gauge(encoder, "vital_warning", help, vitals(|vital| Some(vital.warning.is_some().into())))?;
-    status.conduct.as_ref().map_or(Ok(()), |conduct| encode_agreed(encoder, conduct))
+    status.conduct.as_ref().map_or(Ok(()), |conduct| encode_agreed_conduct(encoder, conduct))
 }
 
-fn encode_agreed(encoder: &mut DescriptorEncoder<'_>, conduct: &ConductOverview) -> fmt::Result {
+fn encode_agreed_conduct(encoder: &mut DescriptorEncoder<'_>, conduct: &ConductOverview) -> fmt::Result {
     let replicas =
         || conduct.replicas.iter().map(|summary| (("replica", summary.replica.to_string()), summary));
     let standings = replicas().map(|(replica, summary)| (vec![replica], summary.standing.into()));

@@ -67,7 +67,7 @@ fn conduct_with_faults() -> ConductOverview {
 /// Applies some changes and returns the `/metrics` output, with at least one sample of every metric.
 async fn scrape() -> String {
     let metrics = Metrics::new();
-    for (_, _, family) in metrics.by_kind() {
+    for (_, _, family) in metrics.counters_by_kind() {
         drop(family.get_or_create(&KindLabel { kind: "any" }));
     }
     drop(metrics.receipts_lost.get_or_create(&TargetLabel { target: "pool".to_owned() }));
@@ -83,7 +83,7 @@ async fn scrape() -> String {
     let sources = MetricSources {
         status,
         consensus,
-        monitor: Arc::new(MonitorCounters::of(tally)),
+        monitor: Arc::new(MonitorCounters::from_tally(tally)),
         door: Arc::default(),
         entrance: ListenerMetrics::default(),
         refused: RefusedDocuments::default(),
@@ -91,12 +91,12 @@ async fn scrape() -> String {
     };
     sources.refused.count(SubmissionKind::Receipt, RejectionStage::Fold, "replayed");
     let app = router(&metrics, sources);
-    metrics.changed(&FoldChange::PlanRefused { plan: None, why: PlanRefusal::Late });
+    metrics.record_change(&FoldChange::PlanRefused { plan: None, why: PlanRefusal::Late });
     let replica = ReplicaIndex::new(1);
     let refused = FoldChange::ReportRefused { replica, why: ReportRefusal::BadSignature };
-    metrics.changed(&refused);
-    metrics.changed(&refused);
-    metrics.plan_took(Millis::new(40));
+    metrics.record_change(&refused);
+    metrics.record_change(&refused);
+    metrics.record_plan_latency(Millis::new(40));
     sender.send_modify(|status| {
         status.height = Height::new(42);
         let (kind, warning) = (VitalKind::VoteDelay, Some(String::new()));
@@ -165,9 +165,9 @@ fn a_removed_target_loses_its_series() {
     let changed = [genesis.targets[0].id.clone()];
     let labels = TargetLabel { target: changed[0].to_string() };
     drop(metrics.receipts_lost.get_or_create(&labels));
-    metrics.drop_removed(&changed, &genesis);
+    metrics.drop_removed_targets(&changed, &genesis);
     assert!(metrics.receipts_lost.get(&labels).is_some());
     genesis.targets[0].kind = quorate_documents::policy::TargetKind::Removed;
-    metrics.drop_removed(&changed, &genesis);
+    metrics.drop_removed_targets(&changed, &genesis);
     assert!(metrics.receipts_lost.get(&labels).is_none());
 }

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, mem::take};
 
-use super::update;
+use super::update_if_changed;
 use crate::external::ExternalState;
 use quorate_api::status::{
     AdviceStatus, ApprovalStatus, AwaitedApprovals, RecordStatus, StopStatus, TargetStatus,
@@ -61,12 +61,14 @@ impl TargetRowTracker {
             });
             self.target_indexes.push(index);
         }
-        for policy in genesis.policies.iter().filter(|policy| policy.is_judged()) {
+        for policy in genesis.policies.iter().filter(|policy| policy.evaluates_plan_effects()) {
             if let Some(line) = policy.action.as_ref().and_then(|action| self.row_of(&action.target, state)) {
-                lines[line].records.push(RecordStatus::of(&policy.name, &TrackRecord::default()));
+                lines[line]
+                    .records
+                    .push(RecordStatus::from_track_record(&policy.name, &TrackRecord::default()));
             }
         }
-        self.write(0..lines.len(), lines, state);
+        self.refresh_rows(0..lines.len(), lines, state);
     }
 
     /// Updates the rows affected by a block's changes.
@@ -83,12 +85,13 @@ impl TargetRowTracker {
         if has(|change| {
             matches!(change, FoldChange::WindowClosed(_) | FoldChange::OperatorRequestLogged { .. })
         }) {
-            return self.write(0..self.target_indexes.len(), lines, state);
+            return self.refresh_rows(0..self.target_indexes.len(), lines, state);
         }
         let mut touched = Vec::new();
         if has(|change| matches!(change, FoldChange::TimeMoved(_))) {
             let waits = |line: &usize| {
-                lines[*line].awaits.is_some() || state.unreported(self.target_indexes[*line]).is_some()
+                lines[*line].awaits.is_some()
+                    || state.plan_without_receipt(self.target_indexes[*line]).is_some()
             };
             touched.extend((0..self.target_indexes.len()).filter(waits));
         }
@@ -101,7 +104,7 @@ impl TargetRowTracker {
                 touched.extend(self.row_of(target, state));
             }
         }
-        self.write(touched, lines, state);
+        self.refresh_rows(touched, lines, state);
     }
 
     /// Checks whether the agents of the next batch of targets are still active.
@@ -142,7 +145,7 @@ impl TargetRowTracker {
             *shown = lines.to_vec();
         }
         for line in self.dirty_rows.drain(..) {
-            differs |= update(&mut shown[line], &lines[line]);
+            differs |= update_if_changed(&mut shown[line], &lines[line]);
         }
         differs
     }
@@ -151,21 +154,21 @@ impl TargetRowTracker {
         self.target_indexes.binary_search(&state.genesis().target_index(target)?).ok()
     }
 
-    fn write(
+    fn refresh_rows(
         &mut self,
         which: impl IntoIterator<Item = usize>,
         lines: &mut [TargetStatus],
         state: &ReplicatedState,
     ) {
         for line in which {
-            write(&mut lines[line], self.target_indexes[line], state);
+            fill_row(&mut lines[line], self.target_indexes[line], state);
             self.dirty_rows.push(line);
         }
     }
 }
 
 /// Fills a status row from the state of the target at genesis index `index`.
-fn write(line: &mut TargetStatus, index: usize, state: &ReplicatedState) {
+fn fill_row(line: &mut TargetStatus, index: usize, state: &ReplicatedState) {
     let Some(permit) = state.operations().target(index) else { return };
     let name = |key| {
         if key == KeyId::ZERO {
@@ -185,13 +188,14 @@ fn write(line: &mut TargetStatus, index: usize, state: &ReplicatedState) {
             since_ms: stop.since,
         })
         .collect();
-    line.awaits = permit.consent().and_then(|consent| awaited_approvals(consent, state));
+    line.awaits = permit.plan_approvals().and_then(|consent| awaited_approvals(consent, state));
     line.agents = permit.agents().map(PublicKey::id).collect();
-    let unreported = state.unreported(index).filter(|_| line.mode == Mode::Act && line.awaits.is_none());
+    let unreported =
+        state.plan_without_receipt(index).filter(|_| line.mode == Mode::Act && line.awaits.is_none());
     let issued = unreported.map(|plan| plan.document().issued_at);
     let now = state.now().unwrap_or_default();
     line.unapplied_since_ms = issued.filter(|issued| now.since(*issued) > RECEIPT_TIMEOUT);
-    if let Some(belief) = state.belief(index) {
+    if let Some(belief) = state.target_view(index) {
         let restraints = belief.restraints;
         (line.state, line.unreadable_since_ms) = (belief.state, belief.unreadable_since);
         (line.changed_by_hand_ms, line.contested) =
@@ -206,15 +210,16 @@ fn write(line: &mut TargetStatus, index: usize, state: &ReplicatedState) {
             (shown.better, shown.worse, shown.inconclusive) =
                 (record.better, record.worse, record.inconclusive);
         }
-        line.advice = known.advice.iter().map(|(policy, record)| AdviceStatus::of(policy, record)).collect();
+        line.advice =
+            known.advice.iter().map(|(policy, record)| AdviceStatus::from_record(policy, record)).collect();
     }
 }
 
 /// Returns the approvals that a plan still needs, or `None` if it is no longer awaiting any.
 fn awaited_approvals(consent: &PlanApprovals, state: &ReplicatedState) -> Option<AwaitedApprovals> {
-    let until = consent.awaited(state.now()?)?;
-    let Approvals { needed, of_owner, within: _ } = consent.asked();
-    let approved = consent.given().filter_map(|key| state.operators().by_key(key));
+    let until = consent.pending_deadline(state.now()?)?;
+    let Approvals { needed, of_owner, within: _ } = consent.required_approvals();
+    let approved = consent.approver_keys().filter_map(|key| state.operators().by_key(key));
     Some(AwaitedApprovals {
         needed,
         of_owner: of_owner == OwnersApproval::Required,

@@ -114,7 +114,7 @@ impl JournalReplayer {
             });
         }
         let read = journal.read_above(height).await?;
-        let folded = BlockSequence::above(height.max(stored));
+        let folded = BlockSequence::starting_above(height.max(stored));
         Ok((Self { cycle, journal: journal.clone(), read, height, folded }, missing))
     }
 

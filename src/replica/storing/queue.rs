@@ -107,7 +107,7 @@ pub(super) struct BlockSequence {
 
 impl BlockSequence {
     /// Creates an empty sequence whose first block will be the one above `height`.
-    pub(super) const fn above(height: Height) -> Self {
+    pub(super) const fn starting_above(height: Height) -> Self {
         Self { below: height, blocks: VecDeque::new(), rows: 0, bytes: 0 }
     }
 
@@ -173,7 +173,7 @@ pub(crate) struct BlockQueueSender(watch::Sender<BlockSequence>);
 
 impl BlockQueueSender {
     pub(super) fn new() -> (Self, BlockQueueReceiver) {
-        let (queue, seen) = watch::channel(BlockSequence::above(Height::ZERO));
+        let (queue, seen) = watch::channel(BlockSequence::starting_above(Height::ZERO));
         (Self(queue.clone()), BlockQueueReceiver { queue, seen })
     }
 
@@ -189,7 +189,7 @@ impl BlockQueueSender {
     /// Resets the queue after the control loop installs a state that it did not fold. The next block is the
     /// one above `height`.
     pub(crate) fn restart_above(&self, height: Height) {
-        self.0.send_replace(BlockSequence::above(height));
+        self.0.send_replace(BlockSequence::starting_above(height));
     }
 }
 
@@ -207,7 +207,7 @@ impl BlockQueueReceiver {
     }
 
     /// Returns the height above which the queue has every block.
-    pub(super) fn below(&self) -> Height {
+    pub(super) fn base_height(&self) -> Height {
         self.seen.borrow().below
     }
 

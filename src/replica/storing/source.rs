@@ -97,7 +97,7 @@ impl BlockSource {
             Some(PreviousEpoch { config, last, journal }) => {
                 (config, JournalHandle(journal.downgrade()), *last)
             }
-            None => (&self.config, self.journal.clone(), self.queue.below()),
+            None => (&self.config, self.journal.clone(), self.queue.base_height()),
         };
         if let Some(follower) = &mut self.follower {
             match follower.batch_after(stored, through, most).await {

@@ -166,14 +166,14 @@ impl StoreTask {
         loop {
             let mut attempt = tokio::select! {
                 attempt = self.breaker.ready() => Some(attempt),
-                () = stopped(&mut stop) => return Ok(()),
+                () = wait_for_stop(&mut stop) => return Ok(()),
             };
             let connected = match (self.check_drill(), first.take()) {
                 (Err(failure), _) => Err(failure),
                 (Ok(()), Some(writer)) => Ok(writer),
                 (Ok(()), None) => tokio::select! {
-                    connected = self.connect() => connected.map_err(|error| ConnectionFailure::of(error.failure_kind(), &error)),
-                    () = stopped(&mut stop) => return Ok(()),
+                    connected = self.connect() => connected.map_err(|error| ConnectionFailure::from_error(error.failure_kind(), &error)),
+                    () = wait_for_stop(&mut stop) => return Ok(()),
                 },
             };
             let failure = match connected {
@@ -198,7 +198,7 @@ impl StoreTask {
                 let longest = Duration::from_millis(LIMITS.longest.as_millis());
                 attempt.failed(&failure.message, (!failure.kind.is_transient()).then_some(longest));
             }
-            self.report(failure);
+            self.report_failure(failure);
         }
     }
 
@@ -225,7 +225,7 @@ impl StoreTask {
         Ok(())
     }
 
-    fn report(&mut self, failure: ConnectionFailure) {
+    fn report_failure(&mut self, failure: ConnectionFailure) {
         let ConnectionFailure { kind, message } = failure;
         self.source.record_failure();
         self.progress.send_modify(|progress| {
@@ -251,7 +251,7 @@ impl StoreTask {
         writer.set_budget(self.budget);
         self.publish_progress(writer);
         self.notify_journal(writer, true).await;
-        let leftovers = writer.drop_leftovers().await;
+        let leftovers = writer.drop_detached_partitions().await;
         self.record_sweep(leftovers)?;
         let mut lives = false;
         while !*stop.borrow() {
@@ -271,12 +271,15 @@ impl StoreTask {
                 lives = true;
                 self.mark_healthy(attempt);
                 self.notify_journal(writer, false).await;
-                self.sweep(writer).await?;
+                self.rotate_daily_tables(writer).await?;
                 continue;
             }
             // A connection counts as healthy only after an operation has succeeded on it.
             if !lives {
-                writer.ping().await.map_err(|error| ConnectionFailure::of(error.failure_kind(), &error))?;
+                writer
+                    .ping()
+                    .await
+                    .map_err(|error| ConnectionFailure::from_error(error.failure_kind(), &error))?;
                 lives = true;
                 self.mark_healthy(attempt);
             }
@@ -284,7 +287,7 @@ impl StoreTask {
                 () = self.source.changed() => {}
                 Some(head) = self.heads.recv() => record_head(writer, &head).await?,
                 () = sleep(PING_INTERVAL) => lives = false,
-                () = stopped(&mut stop) => return Ok(()),
+                () = wait_for_stop(&mut stop) => return Ok(()),
             }
         }
         Ok(())
@@ -298,9 +301,9 @@ impl StoreTask {
         base: &StoreCheckpoint,
     ) -> Result<(), ConnectionFailure> {
         let gap = LogGap { first: writer.applied().height.next(), last: base.height };
-        let signed = self.note_signed(writer);
+        let signed = self.record_signed_position(writer);
         let begun = writer.skip_to_checkpoint(base, signed).await;
-        begun.map_err(|error| ConnectionFailure::of(error.failure_kind(), &error))?;
+        begun.map_err(|error| ConnectionFailure::from_error(error.failure_kind(), &error))?;
         tracing::warn!(
             target: LOG_TARGET,
             first = %gap.first, last = %gap.last, "skipped blocks that are no longer in the journal; they will be missing from the database"
@@ -315,10 +318,10 @@ impl StoreTask {
         writer: &mut StoreWriter,
         blocks: &[Arc<PendingBlock>],
     ) -> Result<(), ConnectionFailure> {
-        let signed = self.note_signed(writer);
+        let signed = self.record_signed_position(writer);
         let blocks: Vec<_> = blocks.iter().map(|unstored| &unstored.block).collect();
         let applied = writer.apply_all(&blocks, signed).await;
-        applied.map_err(|error| ConnectionFailure::of(error.failure_kind(), &error))?;
+        applied.map_err(|error| ConnectionFailure::from_error(error.failure_kind(), &error))?;
         self.source.record_stored(writer.applied().height);
         (self.has_stored, self.emptied) = (true, None);
         // Record every successful transaction, so that failures can be compared with successes.
@@ -330,7 +333,7 @@ impl StoreTask {
     }
 
     /// Passes the journal's newest durably signed view and height to the writer, and returns the view.
-    fn note_signed(&self, writer: &mut StoreWriter) -> View {
+    fn record_signed_position(&self, writer: &mut StoreWriter) -> View {
         let consensus = self.consensus.borrow();
         writer.note_signed(consensus.signed, consensus.signed_height);
         consensus.signed
@@ -373,7 +376,7 @@ impl StoreTask {
 
     /// Creates the next day's tables and drops expired daily tables, once per hour of agreed time. A failure
     /// to drop a table does not prevent blocks from being stored.
-    async fn sweep(&mut self, writer: &mut StoreWriter) -> Result<(), ConnectionFailure> {
+    async fn rotate_daily_tables(&mut self, writer: &mut StoreWriter) -> Result<(), ConnectionFailure> {
         let now = writer.applied().agreed_time;
         let hour = now.as_millis() / SWEEP_INTERVAL.as_millis();
         if now == UnixMillis::ZERO || self.last_sweep_hour == Some(hour) {
@@ -409,7 +412,7 @@ impl StoreTask {
                 self.progress.send_modify(|progress| progress.sweeps_failed += 1);
                 Ok(false)
             }
-            Err(error) => Err(ConnectionFailure::of(error.failure_kind(), &error)),
+            Err(error) => Err(ConnectionFailure::from_error(error.failure_kind(), &error)),
         }
     }
 }
@@ -417,7 +420,7 @@ impl StoreTask {
 async fn record_head(writer: &mut StoreWriter, head: &Certified<Head>) -> Result<(), ConnectionFailure> {
     let Err(error) = writer.record_certified_head(head).await else { return Ok(()) };
     match error.failure_kind() {
-        Some(failure) => Err(ConnectionFailure::of(failure, &error)),
+        Some(failure) => Err(ConnectionFailure::from_error(failure, &error)),
         // The next head supersedes this one.
         None => {
             tracing::warn!(
@@ -439,19 +442,19 @@ impl From<FollowError> for DisconnectReason {
         match error {
             FollowError::ConsensusGone => Self::Stopped,
             FollowError::Pruned | FollowError::Journal(_) | FollowError::State(..) => {
-                Self::Failed(ConnectionFailure::of(StoreFailureKind::Faulty, &error))
+                Self::Failed(ConnectionFailure::from_error(StoreFailureKind::Faulty, &error))
             }
         }
     }
 }
 
 impl ConnectionFailure {
-    fn of(kind: StoreFailureKind, error: &(dyn std::error::Error + 'static)) -> Self {
+    fn from_error(kind: StoreFailureKind, error: &(dyn std::error::Error + 'static)) -> Self {
         Self { kind, message: with_causes(error) }
     }
 }
 
-async fn stopped(stop: &mut watch::Receiver<bool>) {
+async fn wait_for_stop(stop: &mut watch::Receiver<bool>) {
     // A dropped sender also means stop.
     let _ = stop.wait_for(|stop| *stop).await;
 }

@@ -59,7 +59,7 @@ fn chain(blocks: u64) -> Vec<Arc<Block>> {
 }
 
 /// Folds the blocks as the control loop would.
-fn folded(chain: &[Arc<Block>]) -> Vec<FoldedBlock> {
+fn fold_blocks(chain: &[Arc<Block>]) -> Vec<FoldedBlock> {
     let mut cycle = Cycle::new(config()).expect("the genesis is valid");
     chain.iter().for_each(|block| cycle.commit(block));
     let folded = |output| if let CycleOutput::Folded(folded) = output { Some(folded) } else { None };
@@ -107,7 +107,7 @@ fn spawn_mock_journal(
 fn unsigned_checkpoint(chain: &[Arc<Block>]) -> CheckpointRecord {
     let mut cycle = Cycle::new(config()).expect("the genesis is valid");
     chain.iter().for_each(|block| cycle.commit(block));
-    let snapshot = StateSnapshot::of(&cycle.snapshot()).expect("it is small");
+    let snapshot = StateSnapshot::from_bytes(&cycle.snapshot()).expect("it is small");
     let last = chain.last().expect("there is a block");
     let (height, view, block) = (last.height(), last.view(), last.id());
     let checkpoint = Checkpoint { height, view, block, state: snapshot.id() };
@@ -149,10 +149,10 @@ async fn journal_reads_stop_where_the_queue_starts() {
 
     // The loop has folded five blocks that are not in the queue.
     queue.restart_above(Height::new(5));
-    folded(&chain).into_iter().skip(5).for_each(|folded| queue.push(folded));
+    fold_blocks(&chain).into_iter().skip(5).for_each(|folded| queue.push(folded));
     let stored = store(&mut source, Height::ZERO).await;
     assert_eq!(heights(&stored), Vec::from_iter(1..=9));
-    for (stored, folded) in stored.iter().zip(folded(&chain)) {
+    for (stored, folded) in stored.iter().zip(fold_blocks(&chain)) {
         assert_eq!((stored.header.digest, &stored.changes), (folded.block.id(), &folded.changes));
     }
 
@@ -201,7 +201,7 @@ async fn missing_blocks_of_the_previous_epoch_are_read_from_its_journal() {
         let (requests, _asked) = spawn_mock_journal(chain.clone(), Some(unsigned_checkpoint(&chain[..6])));
         let (queue, queued) = BlockQueueSender::new();
         queue.restart_above(Height::new(8));
-        folded(&chain).into_iter().skip(8).for_each(|folded| queue.push(folded));
+        fold_blocks(&chain).into_iter().skip(8).for_each(|folded| queue.push(folded));
         let mut source = BlockSource::new(queued, requests.downgrade(), config(), former);
         let (mut stored, mut all) = (Height::new(1), Vec::new());
         let mut gap = None;
@@ -232,7 +232,7 @@ async fn the_batch_size_resets_to_one_after_a_failure_and_then_doubles() {
     let (requests, _reported) = spawn_mock_journal(Vec::new(), None);
     let (queue, queued) = BlockQueueSender::new();
     let mut source = BlockSource::new(queued, requests.downgrade(), config(), None);
-    folded(&chain).into_iter().for_each(|folded| queue.push(folded));
+    fold_blocks(&chain).into_iter().for_each(|folded| queue.push(folded));
     assert_eq!(next(&mut source, Height::ZERO).await.len(), 9);
     source.record_failure();
     let mut stored = Height::ZERO;
@@ -247,7 +247,9 @@ async fn the_batch_size_resets_to_one_after_a_failure_and_then_doubles() {
 /// Folds the blocks and pads each with a bundle of `bytes` bytes.
 fn fold_with_padding(chain: &[Arc<Block>], bytes: usize) -> impl Iterator<Item = FoldedBlock> {
     let bundle: Arc<[u8]> = vec![0; bytes].into();
-    folded(chain).into_iter().map(move |folded| FoldedBlock { bundles: vec![Arc::clone(&bundle)], ..folded })
+    fold_blocks(chain)
+        .into_iter()
+        .map(move |folded| FoldedBlock { bundles: vec![Arc::clone(&bundle)], ..folded })
 }
 
 #[test]
@@ -256,7 +258,7 @@ fn a_transaction_holds_one_block_of_any_size_or_as_many_as_fit() {
     for (bytes, expected) in
         [(1, 4), (TRANSACTION_BYTES / 3, 2), (TRANSACTION_BYTES / 2, 1), (2 * TRANSACTION_BYTES, 1)]
     {
-        let mut run = BlockSequence::above(Height::ZERO);
+        let mut run = BlockSequence::starting_above(Height::ZERO);
         fold_with_padding(&chain, bytes).for_each(|folded| run.push(folded.into()));
         let taken = run.batch_after(Height::ZERO, usize::MAX).expect("the sequence starts at height 1");
         assert_eq!(taken.len(), expected, "of {bytes} bytes each");
@@ -271,7 +273,7 @@ fn a_full_queue_drops_its_oldest_blocks_but_always_keeps_the_newest() {
         let (queue, mut queued) = BlockQueueSender::new();
         fold_with_padding(&chain, bytes).for_each(|folded| queue.push(folded));
         let below = Height::new(4 - kept);
-        assert_eq!(queued.below(), below, "of {bytes} bytes each");
+        assert_eq!(queued.base_height(), below, "of {bytes} bytes each");
         assert!(queued.batch_after(below, 1).is_some());
         assert_eq!(below > Height::ZERO, queued.batch_after(Height::ZERO, 1).is_none());
     }

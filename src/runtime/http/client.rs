@@ -153,7 +153,7 @@ impl HttpClient {
     ///
     /// # Errors
     /// Returns [`ClientSettingsError`] if a file is unreadable or invalid.
-    pub fn with(settings: &ClientSettings) -> Result<Self, ClientSettingsError> {
+    pub fn from_settings(settings: &ClientSettings) -> Result<Self, ClientSettingsError> {
         let ClientSettings { ca, token_file, is_for_engines } = settings;
         let shared = HttpClientInner {
             authorities: ca.as_deref().map(load_ca_file).transpose()?,
@@ -263,11 +263,11 @@ impl HttpClient {
     ) -> Result<HttpResponse, HttpError> {
         let address = || address.to_owned();
         let response = if request.uri().scheme_str() != Some("https") {
-            self.shared.plain().request(request).await
+            self.shared.http_client().request(request).await
         } else if let Some(proxy) = self.shared.proxy_for(request.uri()) {
-            self.shared.tunnelled(&proxy).request(request).await
+            self.shared.proxy_client(&proxy).request(request).await
         } else {
-            self.shared.encrypted().request(request).await
+            self.shared.https_client().request(request).await
         };
         let response = response.map_err(|source| match tls_error(&source) {
             Some(rustls::Error::InvalidMessage(_)) => HttpError::Unreachable {
@@ -295,15 +295,15 @@ impl HttpClient {
 }
 
 impl HttpClientInner {
-    fn plain(&self) -> &Client<HttpConnector, Body> {
+    fn http_client(&self) -> &Client<HttpConnector, Body> {
         self.plain.get_or_init(|| Client::builder(TokioExecutor::new()).build(HttpConnector::new()))
     }
 
-    fn encrypted(&self) -> &Client<HttpsConnector<HttpConnector>, Body> {
+    fn https_client(&self) -> &Client<HttpsConnector<HttpConnector>, Body> {
         self.client.get_or_init(|| {
             let mut connector = HttpConnector::new();
             connector.enforce_http(false);
-            Client::builder(TokioExecutor::new()).build(self.over_tls(connector))
+            Client::builder(TokioExecutor::new()).build(self.wrap_in_tls(connector))
         })
     }
 
@@ -316,20 +316,20 @@ impl HttpClientInner {
 
     /// Returns the client that tunnels through the proxy. One client is enough, because the environment
     /// defines only one HTTPS proxy.
-    fn tunnelled(&self, proxy: &Intercept) -> &Client<HttpsConnector<Tunnel<HttpConnector>>, Body> {
+    fn proxy_client(&self, proxy: &Intercept) -> &Client<HttpsConnector<Tunnel<HttpConnector>>, Body> {
         self.tunnelled.get_or_init(|| {
             let tunnel = Tunnel::new(proxy.uri().clone(), HttpConnector::new());
             let tunnel = match proxy.basic_auth() {
                 Some(authorization) => tunnel.with_auth(authorization.clone()),
                 None => tunnel,
             };
-            Client::builder(TokioExecutor::new()).build(self.over_tls(tunnel))
+            Client::builder(TokioExecutor::new()).build(self.wrap_in_tls(tunnel))
         })
     }
 
     /// Wraps a connector in TLS. This is called lazily, because loading the system's CA certificates reads
     /// several hundred kilobytes.
-    fn over_tls<C>(&self, connector: C) -> HttpsConnector<C> {
+    fn wrap_in_tls<C>(&self, connector: C) -> HttpsConnector<C> {
         let authorities = self.authorities.clone().unwrap_or_else(system_authorities);
         HttpsConnectorBuilder::new()
             .with_tls_config(tls_client_config(authorities))
@@ -411,6 +411,14 @@ impl HttpError {
     #[must_use]
     pub fn naming(self, shown: &str) -> Self {
         self.with_address(shown)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl HttpClient {
+    pub fn with(settings: &ClientSettings) -> Result<Self, ClientSettingsError> {
+        Self::from_settings(settings)
     }
 }
 

@@ -110,8 +110,8 @@ impl<'a> SchemaValidator<'a> {
         let mut names = list().chain([rule]).filter_map(Value::as_str);
         let is_so = match keyword {
             "$ref" => {
-                let index = rule.as_str().and_then(|index| index.strip_prefix('#'));
-                let schema = index.and_then(|index| self.0.pointer(index)?.as_object());
+                let pointer = rule.as_str().and_then(|pointer| pointer.strip_prefix('#'));
+                let schema = pointer.and_then(|pointer| self.0.pointer(pointer)?.as_object());
                 return self.documented_members(
                     schema.ok_or_else(|| format!("the reference {rule} does not resolve"))?,
                     value,
@@ -161,7 +161,11 @@ impl<'a> SchemaValidator<'a> {
             "description" | "title" | "default" | "format" | "pattern" | "uniqueItems" => true,
             other => return Err(format!("this validator does not support the keyword {other}")),
         };
-        if is_so { Ok(BTreeSet::new()) } else { Err(format!("the schema keyword {keyword} requires {rule}, but the value is {value}")) }
+        if is_so {
+            Ok(BTreeSet::new())
+        } else {
+            Err(format!("the schema keyword {keyword} requires {rule}, but the value is {value}"))
+        }
     }
 }
 

@@ -102,7 +102,7 @@ impl Server {
 
     async fn accept_all(self, listener: TcpListener, router: Router, mut stop: channel::Receiver<bool>) {
         let Self { bounds, tls, counters } = self;
-        let indices = ConnectionLimiter::new(&bounds, Arc::clone(&counters));
+        let limiter = ConnectionLimiter::new(&bounds, Arc::clone(&counters));
         let drain = bounds.drain;
         let serving =
             ConnectionContext { router, tls, bounds: Arc::new(bounds), counters, stop: stop.clone() };
@@ -119,9 +119,9 @@ impl Server {
                 continue;
             };
             serving.counters.record_accept();
-            match indices.try_acquire(address.ip()) {
-                Ok(index) => {
-                    connections.spawn(serving.clone().serve_connection(stream, address, index));
+            match limiter.try_acquire(address.ip()) {
+                Ok(permit) => {
+                    connections.spawn(serving.clone().serve_connection(stream, address, permit));
                 }
                 Err(cut) => {
                     serving.counters.record_termination(cut);

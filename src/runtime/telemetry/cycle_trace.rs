@@ -66,14 +66,14 @@ impl CycleStage {
 
     /// Marks the stage as failed, with the reason.
     #[must_use]
-    pub fn failed(mut self, reason: impl Into<String>) -> Self {
+    pub fn with_failure(mut self, reason: impl Into<String>) -> Self {
         self.failure = Some(reason.into());
         self
     }
 
     /// Adds a child stage.
     #[must_use]
-    pub fn part(mut self, part: Self) -> Self {
+    pub fn with_child(mut self, part: Self) -> Self {
         self.parts.push(part);
         self
     }
@@ -145,6 +145,20 @@ impl CycleTracer {
     #[must_use]
     pub fn edge(&self) -> Option<SharedCircuitBreaker> {
         self.circuit_breaker()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl CycleStage {
+    #[must_use]
+    pub fn failed(self, reason: impl Into<String>) -> Self {
+        self.with_failure(reason)
+    }
+
+    #[must_use]
+    pub fn part(self, part: Self) -> Self {
+        self.with_child(part)
     }
 }
 

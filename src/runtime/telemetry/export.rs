@@ -75,7 +75,7 @@ pub(super) struct TraceExporter {
 pub(super) fn start(collector: &str, instance: &str) -> Result<TraceExporter, TracesError> {
     let exporter = opentelemetry_otlp::SpanExporter::builder()
         .with_http()
-        .with_endpoint(endpoint(collector)?)
+        .with_endpoint(collector_endpoint(collector)?)
         .with_protocol(Protocol::HttpBinary)
         .with_timeout(REQUEST_TIMEOUT)
         .build()
@@ -102,7 +102,7 @@ pub(super) fn start(collector: &str, instance: &str) -> Result<TraceExporter, Tr
 }
 
 /// Validates the collector's address, and appends the standard OTLP traces path if it has no path.
-pub(super) fn endpoint(address: &str) -> Result<String, TracesError> {
+pub(super) fn collector_endpoint(address: &str) -> Result<String, TracesError> {
     let refused = || TracesError::Address { address: address.to_owned() };
     let uri: Uri = address.parse().map_err(|_| refused())?;
     if uri.scheme_str() != Some("http") || uri.host().is_none_or(str::is_empty) {
@@ -183,7 +183,7 @@ impl<E: SpanExporter> SpanExporter for CircuitBreakingExporter<E> {
 
 #[cfg(test)]
 mod tests {
-    use super::endpoint;
+    use super::collector_endpoint;
 
     #[test]
     fn a_collector_address_must_be_http_and_may_include_a_path() {
@@ -196,7 +196,7 @@ mod tests {
             ("collector", None),
             ("", None),
         ] {
-            assert_eq!(endpoint(address).ok().as_deref(), expected, "{address}");
+            assert_eq!(collector_endpoint(address).ok().as_deref(), expected, "{address}");
         }
     }
 }

@@ -57,7 +57,7 @@ pub fn init(config: &TelemetryConfig) -> Result<TelemetryHandle, TelemetryError>
 /// # Errors
 /// Returns the error with which [`init`] would refuse the URL.
 pub fn check_collector(url: &str) -> Result<(), TelemetryError> {
-    export::endpoint(url)?;
+    export::collector_endpoint(url)?;
     Ok(())
 }
 

@@ -11,7 +11,7 @@ fn keys() -> Vec<SecretKey> {
     (1..=4).map(|seed| SecretKey::from_seed(&[seed; 32])).collect()
 }
 
-fn public() -> Vec<PublicKey> {
+fn public_keys() -> Vec<PublicKey> {
     keys().iter().map(SecretKey::public).collect()
 }
 
@@ -34,26 +34,26 @@ fn pae_matches_the_dsse_specification() {
 fn a_quorum_of_distinct_keys_passes_and_one_fewer_does_not() {
     for (count, passes) in [(0, false), (1, false), (2, false), (3, true), (4, true)] {
         let read = Envelope::from_json(&signed_by(count, b"{}").to_json()).expect("it is well formed");
-        let verdict = read.verify(TYPE, &public(), 3);
+        let verdict = read.verify(TYPE, &public_keys(), 3);
         assert_eq!(verdict.is_ok(), passes, "{count}: {verdict:?}");
     }
 }
 
 #[test]
 fn a_threshold_of_zero_still_requires_one_signature() {
-    let verdict = signed_by(0, b"{}").verify(TYPE, &public(), 0);
+    let verdict = signed_by(0, b"{}").verify(TYPE, &public_keys(), 0);
     assert_eq!(verdict, Err(EnvelopeError::TooFewSignatures { got: 0, needed: 1 }));
 }
 
 #[test]
 fn one_unknown_or_invalid_signature_rejects_the_whole_envelope() {
     let envelope = signed_by(4, b"{}");
-    let known = &public()[..3];
+    let known = &public_keys()[..3];
     assert!(matches!(envelope.verify(TYPE, known, 3), Err(EnvelopeError::UnknownKey(_))));
     let mut signatures = envelope.signatures().to_vec();
     signatures[0].1 = signatures[1].1;
     let forged = Envelope::new(TYPE, b"{}".to_vec(), signatures);
-    assert!(matches!(forged.verify(TYPE, &public(), 3), Err(EnvelopeError::BadSignature(_))));
+    assert!(matches!(forged.verify(TYPE, &public_keys(), 3), Err(EnvelopeError::BadSignature(_))));
 }
 
 #[test]
@@ -61,16 +61,16 @@ fn a_signature_for_one_document_type_is_invalid_for_another() {
     let body = b"{}".to_vec();
     let other = "application/vnd.quorate.head.v1+json";
     let moved = Envelope::new(other, body, signed_by(4, b"{}").signatures().to_vec());
-    assert!(matches!(moved.verify(TYPE, &public(), 3), Err(EnvelopeError::WrongType { .. })));
-    assert!(matches!(moved.verify(other, &public(), 3), Err(EnvelopeError::BadSignature(_))));
+    assert!(matches!(moved.verify(TYPE, &public_keys(), 3), Err(EnvelopeError::WrongType { .. })));
+    assert!(matches!(moved.verify(other, &public_keys(), 3), Err(EnvelopeError::BadSignature(_))));
 }
 
 #[test]
 fn a_signature_whose_nonce_point_has_a_small_order_is_refused() {
     // For most of these the plain equation [s]B = R + [k]A holds, and laxer libraries accept them.
     for vector in &refused_encodings().signatures {
-        let key = PublicKey::from_bytes(&hex(&vector.key)).expect("the key itself is valid");
-        let signature = Signature::from_bytes(hex(&vector.signature));
+        let key = PublicKey::from_bytes(&decode_hex(&vector.key)).expect("the key itself is valid");
+        let signature = Signature::from_bytes(decode_hex(&vector.signature));
         assert!(key.verify(vector.message.as_bytes(), &signature).is_err(), "{}", vector.what);
     }
 }
@@ -80,7 +80,7 @@ fn small_order_points_are_rejected_as_keys_in_every_encoding() {
     let refused = refused_encodings();
     assert_eq!(refused.small_order_points.len(), 8);
     for point in refused.small_order_points.iter().chain(&refused.second_encodings_of_small_order_points) {
-        assert!(PublicKey::from_bytes(&hex(point)).is_err(), "{point}");
+        assert!(PublicKey::from_bytes(&decode_hex(point)).is_err(), "{point}");
     }
 }
 
@@ -105,7 +105,7 @@ fn refused_encodings() -> RefusedEncodings {
         .expect("the vectors are JSON")
 }
 
-fn hex<const N: usize>(text: &str) -> [u8; N] {
+fn decode_hex<const N: usize>(text: &str) -> [u8; N] {
     let byte =
         |index: usize| u8::from_str_radix(&text[2 * index..2 * index + 2], 16).expect("it is hexadecimal");
     assert_eq!(text.len(), 2 * N);
@@ -151,7 +151,8 @@ fn non_canonical_envelope_encodings_are_rejected() {
     ];
     for (what, text) in cases {
         assert_ne!(text, json, "{what}: nothing was changed");
-        let passed = Envelope::from_json(text.as_bytes()).and_then(|read| read.verify(TYPE, &public(), 3));
+        let passed =
+            Envelope::from_json(text.as_bytes()).and_then(|read| read.verify(TYPE, &public_keys(), 3));
         assert!(passed.is_err(), "{what}: {text}");
     }
 }
@@ -173,7 +174,7 @@ fn flipping_any_bit_invalidates_an_envelope() {
         for bit in 0..8 {
             let mut changed = json.clone();
             changed[index] ^= 1 << bit;
-            let passed = Envelope::from_json(&changed).and_then(|read| read.verify(TYPE, &public(), 3));
+            let passed = Envelope::from_json(&changed).and_then(|read| read.verify(TYPE, &public_keys(), 3));
             assert!(passed.is_err(), "byte {index} bit {bit}");
         }
     }

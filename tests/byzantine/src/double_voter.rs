@@ -28,7 +28,12 @@ pub(crate) async fn run(config: &ReplicaConfig, membership: Membership) -> anyho
             AdversaryEvent::Committed(block) => vote_again(&member, &block, me, &key)?,
             // This adversary runs no ingest endpoint, so it reports that it missed all samples.
             AdversaryEvent::Window(window) => {
-                member.cycle.report(window, WindowSummary::default(), &UnseenSources::of_any(), wall_clock());
+                member.cycle.report(
+                    window,
+                    WindowSummary::default(),
+                    &UnseenSources::all_sources(),
+                    wall_clock(),
+                );
             }
             AdversaryEvent::Ended => return Ok(()),
         }

@@ -66,7 +66,7 @@ pub(crate) async fn run(config: &ReplicaConfig, membership: Membership, file: &P
             () = tokio::time::sleep_until(timer) => inputs.push(Input::Timer),
             _ = housekeeping.tick() => {
                 wire.flush()?;
-                inputs.extend(newly_connected(&links.sender().status(), &mut connects));
+                inputs.extend(new_connection_inputs(&links.sender().status(), &mut connects));
             }
             _ = &mut end => break,
         }
@@ -107,7 +107,12 @@ impl RecordingReplica {
         let salt = Salt::new([0; SALT_BYTES]);
         let journal = JournalConfig { identity, salt, segment_bytes: SEGMENT_BYTES };
         let (history, mut core, _) = ConsensusHistory::open(disk, journal, consensus)?;
-        if root.root().rules.and_then(Rules::numbered).unwrap_or(genesis.rules).suspects_before_view_changes()
+        if root
+            .root()
+            .rules
+            .and_then(Rules::from_number)
+            .unwrap_or(genesis.rules)
+            .suspects_before_view_changes()
         {
             core.enable_suspicions();
         }
@@ -161,7 +166,7 @@ impl RecordingReplica {
                 | Output::Evidence(_)
                 | Output::Install { .. } => continue,
             };
-            let class = class(&message);
+            let class = send_priority(&message);
             let frame = borsh::to_vec(&PeerPayload::Consensus(message))?.into();
             // The link layer handles links that are down.
             let _ = match to {
@@ -174,7 +179,7 @@ impl RecordingReplica {
 }
 
 /// Returns an input for each peer whose link came up since the last call.
-fn newly_connected(status: &LinksStatus, seen: &mut Vec<u64>) -> Vec<Input> {
+fn new_connection_inputs(status: &LinksStatus, seen: &mut Vec<u64>) -> Vec<Input> {
     seen.resize(status.peers.len(), 0);
     let new = status.peers.iter().zip(seen).filter_map(|(peer, seen)| {
         let before = std::mem::replace(seen, peer.connects);
@@ -183,7 +188,7 @@ fn newly_connected(status: &LinksStatus, seen: &mut Vec<u64>) -> Vec<Input> {
     new.collect()
 }
 
-const fn class(message: &Message) -> SendPriority {
+const fn send_priority(message: &Message) -> SendPriority {
     match message {
         Message::Pbft(message) if message.is_bulk() => SendPriority::Bulk,
         Message::Commands(_)

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tower::ServiceExt as _;
 
 use crate::{
-    commands::{head, plan, receipt, stop},
+    commands::{head, plan, receipt, signed_stop_request},
     evidence::double_vote,
     script::FuzzScript,
     world::{CLUSTER, signed_envelope},
@@ -65,11 +65,11 @@ static FEED: LazyLock<Arc<Feed>> = LazyLock::new(|| {
 });
 
 /// Fuzzes one replica with a sequence of API requests.
-pub fn requests(bytes: &[u8]) {
+pub fn fuzz_requests(bytes: &[u8]) {
     let mut script = FuzzScript::new(bytes);
     let mut state = CLUSTER.state();
     let proven = ControlCommand::Evidence(double_vote(1, 1)).encode();
-    drop(state.apply(&proven.head, &SharedBody::of(&proven.body)));
+    drop(state.apply(&proven.head, &SharedBody::new(&proven.body)));
     let (operators, committee) = (CLUSTER.root.operators().clone(), CLUSTER.committee().clone());
     let members = EpochMembers { operators, committee, key: CLUSTER.replicas[0].clone() };
     let (_feed, feed) = watch::channel(Arc::clone(&FEED));
@@ -118,9 +118,9 @@ fn request(script: &mut FuzzScript<'_>) -> Option<Request<Body>> {
     let body = match script.pick(4) {
         0 => script.bytes().to_vec(),
         1 => receipt(&plan(1, script.number()), script.number(), &CLUSTER.agents[script.pick(3)]),
-        2 => stop(script.number(), &CLUSTER.operators[script.pick(3)]),
+        2 => signed_stop_request(script.number(), &CLUSTER.operators[script.pick(3)]),
         _ => {
-            let mut changed = stop(1, &CLUSTER.operators[0]);
+            let mut changed = signed_stop_request(1, &CLUSTER.operators[0]);
             script.mutate(&mut changed);
             changed
         }

@@ -57,10 +57,10 @@ pub const START_MS: u64 = 1_000_000;
 const BLOCK_COMMANDS: usize = 4;
 
 /// Fuzzes decoding and applying one command, given as its head and body bytes.
-pub fn commands(bytes: &[u8]) {
+pub fn fuzz_commands(bytes: &[u8]) {
     let mut script = FuzzScript::new(bytes);
     let (head, body) = (script.bytes(), script.rest());
-    let shared = SharedBody::of(body);
+    let shared = SharedBody::new(body);
     let mut state = CLUSTER.state();
     let before = state.root();
     let applied = state.apply(head, &shared);
@@ -82,17 +82,17 @@ pub fn commands(bytes: &[u8]) {
 }
 
 /// Applies one generated log to two states and checks that they stay equal.
-pub fn fold(bytes: &[u8]) {
+pub fn fuzz_fold(bytes: &[u8]) {
     let (mut log, mut script) = (LogGenerator::new(), FuzzScript::new(bytes));
     let (mut first, mut second) = (CLUSTER.state(), CLUSTER.state());
     let mut written: Vec<EncodedCommand> = Vec::new();
     while written.len() < MAX_COMMANDS && !script.is_exhausted() {
-        for command in log.step(&mut script, &first) {
+        for command in log.generate_commands(&mut script, &first) {
             let before = (first.now(), first.cycle());
-            let applied = first.apply(&command.head, &SharedBody::of(&command.body));
+            let applied = first.apply(&command.head, &SharedBody::new(&command.body));
             assert!(before <= (first.now(), first.cycle()), "time and cycle number never decrease");
             applied.changes.iter().for_each(|change| log.record_change(change));
-            let again = second.apply(&command.head, &SharedBody::of(&command.body));
+            let again = second.apply(&command.head, &SharedBody::new(&command.body));
             assert_eq!(applied, again, "equal logs give equal changes");
             written.push(command);
         }
@@ -102,14 +102,14 @@ pub fn fold(bytes: &[u8]) {
 
 /// Runs one generated log through the control cycles of two replicas, and delivers peer endorsements to the
 /// first.
-pub fn cycle(bytes: &[u8]) {
+pub fn fuzz_cycle(bytes: &[u8]) {
     // The second replica only receives the blocks generated for the first.
     let (mut log, mut other, mut script) = (LogGenerator::new(), LogGenerator::new(), FuzzScript::new(bytes));
     let mut cycles = [0, 1].map(new_cycle);
     let mut justify = QuorumCertificate::genesis(CLUSTER.committee());
     let mut ordered = 0;
     while ordered < MAX_COMMANDS && !script.is_exhausted() {
-        let block = log.block(&mut script, cycles[0].state(), justify);
+        let block = log.generate_block(&mut script, cycles[0].state(), justify);
         ordered += block.payload().commands().len().max(1);
         justify = unsigned_certificate(&block);
         let now = UnixMillis::new(log.now);
@@ -129,7 +129,11 @@ pub fn cycle(bytes: &[u8]) {
         }
         drain_outputs(&mut cycles[0], &mut log);
     }
-    assert_eq!(cycles[0].root(), cycles[1].root(), "equal logs give equal states");
+    assert_eq!(
+        cycles[0].snapshot_root_digest(),
+        cycles[1].snapshot_root_digest(),
+        "equal logs give equal states"
+    );
 }
 
 /// Returns a replica's control cycle in its initial state.
@@ -156,7 +160,7 @@ pub(crate) fn generate_and_commit_blocks(
     let mut justify = QuorumCertificate::genesis(CLUSTER.committee());
     let (mut blocks, mut ordered) = (Vec::new(), 0);
     while ordered < commands && !script.is_exhausted() {
-        let block = log.block(script, cycle.state(), justify);
+        let block = log.generate_block(script, cycle.state(), justify);
         ordered += block.payload().commands().len().max(1);
         justify = unsigned_certificate(&block);
         cycle.commit(&block);
@@ -263,7 +267,7 @@ impl LogGenerator {
     }
 
     /// Generates the next block of commands from the script.
-    fn block(
+    fn generate_block(
         &mut self,
         script: &mut FuzzScript<'_>,
         state: &ReplicatedState,
@@ -271,7 +275,7 @@ impl LogGenerator {
     ) -> Arc<Block> {
         let mut commands = Vec::new();
         while commands.len() < BLOCK_COMMANDS && !script.is_exhausted() {
-            commands.extend(self.step(script, state));
+            commands.extend(self.generate_commands(script, state));
         }
         let carried =
             commands.into_iter().filter_map(|one| quorate_consensus::Command::new(one.head, one.body).ok());
@@ -280,7 +284,11 @@ impl LogGenerator {
     }
 
     /// Generates the next commands from the script, usually just one.
-    fn step(&mut self, script: &mut FuzzScript<'_>, state: &ReplicatedState) -> Vec<EncodedCommand> {
+    fn generate_commands(
+        &mut self,
+        script: &mut FuzzScript<'_>,
+        state: &ReplicatedState,
+    ) -> Vec<EncodedCommand> {
         let commands = match script.pick(15) {
             0 => {
                 self.now = self.now.saturating_add(script.number().saturating_mul(1_000));
@@ -299,12 +307,12 @@ impl LogGenerator {
                 script.mutate(part);
                 return vec![changed];
             }
-            4 => vec![self.tick(script.pick(REPLICAS), script)],
-            5 => (0..REPLICAS).map(|replica| self.tick(replica, script)).collect(),
+            4 => vec![self.generate_clock_reading(script.pick(REPLICAS), script)],
+            5 => (0..REPLICAS).map(|replica| self.generate_clock_reading(replica, script)).collect(),
             6 | 7 => {
                 // Close a whole window, as an honest cluster would.
                 self.now = self.now.saturating_add(10_000);
-                let summary = summary(script);
+                let summary = generate_summary(script);
                 let window = WindowIndex::containing(
                     UnixMillis::new(self.now.saturating_sub(10_000)),
                     CLUSTER.genesis.parameters.window,
@@ -316,7 +324,7 @@ impl LogGenerator {
                 .collect()
             }
             8 => vec![self.arbitrary_report(script)],
-            9 | 10 => vec![self.plan(script, state)],
+            9 | 10 => vec![self.generate_plan(script, state)],
             11 => {
                 let target = CLUSTER.target(script.pick(4));
                 let Some(plan) = self.newest_plans.get(target.as_str()) else { return Vec::new() };
@@ -325,7 +333,7 @@ impl LogGenerator {
                 vec![ControlCommand::Receipt { envelope }]
             }
             12 => vec![self.operator_request(script, state)],
-            14 => vec![self.statement(script)],
+            14 => vec![self.generate_conduct_statement(script)],
             _ => vec![ControlCommand::Evidence(double_vote(script.pick(REPLICAS), script.number()))],
         };
         let encoded: Vec<EncodedCommand> = commands.into_iter().map(ControlCommand::encode).collect();
@@ -334,7 +342,7 @@ impl LogGenerator {
     }
 
     /// Generates a conduct statement with arbitrary counts, or with arbitrary bytes instead of counts.
-    fn statement(&self, script: &mut FuzzScript<'_>) -> ControlCommand {
+    fn generate_conduct_statement(&self, script: &mut FuzzScript<'_>) -> ControlCommand {
         let (observer, window) =
             (script.pick(REPLICAS), WindowIndex::new(self.now / 1_000 + script.pick(3) as u64));
         let (committee, key) = (CLUSTER.committee(), &CLUSTER.replicas[observer]);
@@ -364,7 +372,7 @@ impl LogGenerator {
         ))
     }
 
-    fn tick(&self, replica: usize, script: &mut FuzzScript<'_>) -> ControlCommand {
+    fn generate_clock_reading(&self, replica: usize, script: &mut FuzzScript<'_>) -> ControlCommand {
         let signed_at = if script.pick(16) == 0 { script.number() } else { self.now };
         let tick = Tick { replica: replica_index(replica), signed_at: UnixMillis::new(signed_at) };
         ControlCommand::Tick(tick.sign(&CLUSTER.committee().domain(0), &CLUSTER.replicas[replica]))
@@ -381,12 +389,12 @@ impl LogGenerator {
         let signed_at = if script.flag() { script.number() } else { self.now.saturating_add(12_000) };
         let summary = match script.flag() {
             true => borsh::from_slice(script.bytes()).unwrap_or_default(),
-            false => summary(script),
+            false => generate_summary(script),
         };
         report(script.pick(REPLICAS), WindowIndex::new(window), signed_at, script.flag(), summary)
     }
 
-    fn plan(&self, script: &mut FuzzScript<'_>, state: &ReplicatedState) -> ControlCommand {
+    fn generate_plan(&self, script: &mut FuzzScript<'_>, state: &ReplicatedState) -> ControlCommand {
         let target = CLUSTER.target(script.pick(4));
         let newest = self.newest_plans.get(target.as_str());
         let mut plan = plan(script.pick(5), state.cycle().number().saturating_add(script.number() % 4));
@@ -401,8 +409,8 @@ impl LogGenerator {
             scale: u32::from(script.byte()),
             unit: String::new(),
         };
-        plan.desired = desired(script);
-        plan.rollback = desired(script);
+        plan.desired = generate_desired_state(script);
+        plan.rollback = generate_desired_state(script);
         let signers = if script.pick(8) == 0 { script.pick(5) } else { 3 };
         ControlCommand::Certified {
             envelope: signed_envelope(PLAN_TYPE, plan.to_bytes(), CLUSTER.replicas.iter().take(signers)),
@@ -442,7 +450,7 @@ impl LogGenerator {
                 let seen = if script.pick(8) == 0 { Digest::ZERO } else { policies_digest(in_force) };
                 OperatorAction::ChangePolicies {
                     in_force: seen,
-                    policies: PolicyList::between(in_force, &wanted),
+                    policies: PolicyList::from_difference(in_force, &wanted),
                     targets: None,
                     sources: None,
                     times: None,
@@ -490,11 +498,11 @@ pub fn report(
 /// Returns a summary of one series whose value is above a policy's threshold.
 #[must_use]
 pub fn example_summary() -> WindowSummary {
-    summary(&mut FuzzScript::new(&[1, 0, 0, 0, 9, 3, 3, 100, 0, 0]))
+    generate_summary(&mut FuzzScript::new(&[1, 0, 0, 0, 9, 3, 3, 100, 0, 0]))
 }
 
 /// Generates a summary of up to seven series, which may include those that the policies select.
-fn summary(script: &mut FuzzScript<'_>) -> WindowSummary {
+fn generate_summary(script: &mut FuzzScript<'_>) -> WindowSummary {
     let count = script.pick(8);
     let one = |_| {
         let name = ["queue", "failures", "duration", "heartbeat", "other"][script.pick(5)];
@@ -507,16 +515,16 @@ fn summary(script: &mut FuzzScript<'_>) -> WindowSummary {
         };
         let samples = script.number();
         let summary = match script.pick(4) {
-            0 => SeriesSummary::Increase { increase: quantity(script), samples },
+            0 => SeriesSummary::Increase { increase: generate_quantity(script), samples },
             1 => SeriesSummary::Distribution {
                 count: script.number(),
-                sum: quantity(script),
+                sum: generate_quantity(script),
                 samples,
                 buckets: borsh::from_slice(script.bytes()).unwrap_or_default(),
             },
             _ => {
-                let value = quantity(script);
-                let other = if script.flag() { quantity(script) } else { value };
+                let value = generate_quantity(script);
+                let other = if script.flag() { generate_quantity(script) } else { value };
                 SeriesSummary::Level { last: value, min: other, max: value, sum: value, samples }
             }
         };
@@ -525,7 +533,7 @@ fn summary(script: &mut FuzzScript<'_>) -> WindowSummary {
     WindowSummary { series: (0..count).map(one).collect() }
 }
 
-fn quantity(script: &mut FuzzScript<'_>) -> Quantity {
+fn generate_quantity(script: &mut FuzzScript<'_>) -> Quantity {
     match script.pick(4) {
         0 => Quantity::from_nanos(i128::from_le_bytes(std::array::from_fn(|_| script.byte()))),
         1 => Quantity::from_nanos(if script.flag() { i128::MAX } else { i128::MIN }),
@@ -534,7 +542,7 @@ fn quantity(script: &mut FuzzScript<'_>) -> Quantity {
     }
 }
 
-fn desired(script: &mut FuzzScript<'_>) -> DesiredState {
+fn generate_desired_state(script: &mut FuzzScript<'_>) -> DesiredState {
     match script.pick(8) {
         0 => DesiredState::Slots { slots: u32::try_from(script.number()).unwrap_or(u32::MAX) },
         1 => DesiredState::Paused {},
@@ -639,7 +647,7 @@ pub fn receipt(plan: &Plan, counter: u64, agent: &SecretKey) -> Vec<u8> {
 
 /// Returns the signed envelope of an operator's request to stop all targets.
 #[must_use]
-pub fn stop(counter: u64, operator: &SecretKey) -> Vec<u8> {
+pub fn signed_stop_request(counter: u64, operator: &SecretKey) -> Vec<u8> {
     let request = OperatorRequest {
         v: 1,
         cluster: CLUSTER.committee().cluster(),

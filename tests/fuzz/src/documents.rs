@@ -17,7 +17,7 @@ use quorate_knowledge::operator_request::{OPERATOR_REQUEST_TYPE, VerifiedOperato
 use quorate_types::{Envelope, Epoch, PublicKey, Signature, from_strict_json};
 
 /// Parses the input as an envelope, and as each type of enveloped document.
-pub fn envelopes(bytes: &[u8]) {
+pub fn fuzz_envelopes(bytes: &[u8]) {
     let committee = CLUSTER.committee();
     let decoded = Envelope::from_json(bytes);
     if let Ok(envelope) = &decoded {
@@ -27,7 +27,7 @@ pub fn envelopes(bytes: &[u8]) {
     let taken = [
         Certified::<Plan>::verify(bytes, committee).is_ok(),
         Certified::<Head>::verify(bytes, committee).is_ok(),
-        VerifiedRoot::first(bytes).is_ok(),
+        VerifiedRoot::verify_first(bytes).is_ok(),
         VerifiedReceipt::verify(bytes, &CLUSTER.agents[0].public(), committee.cluster()).is_ok(),
         claimed_target(bytes).is_ok(),
         VerifiedOperatorRequest::verify(bytes, CLUSTER.root.operators(), committee.cluster(), Epoch::new(1))
@@ -37,7 +37,7 @@ pub fn envelopes(bytes: &[u8]) {
 }
 
 /// Signs an arbitrary body with all required keys and verifies it. The first byte selects the document type.
-pub fn documents(bytes: &[u8]) {
+pub fn fuzz_documents(bytes: &[u8]) {
     let Some((kind, body)) = bytes.split_first() else { return };
     let (committee, cluster) = (CLUSTER.committee(), CLUSTER.committee().cluster());
     match kind % 5 {
@@ -71,9 +71,12 @@ pub fn documents(bytes: &[u8]) {
         }
         _ => {
             let envelope = signed_envelope(ROOT_TYPE, body.to_vec(), &CLUSTER.owners);
-            if let Ok(root) = VerifiedRoot::first(&envelope) {
-                let again =
-                    VerifiedRoot::first(&signed_envelope(ROOT_TYPE, root.root().to_bytes(), &CLUSTER.owners));
+            if let Ok(root) = VerifiedRoot::verify_first(&envelope) {
+                let again = VerifiedRoot::verify_first(&signed_envelope(
+                    ROOT_TYPE,
+                    root.root().to_bytes(),
+                    &CLUSTER.owners,
+                ));
                 assert_eq!(again.map(|again| again.root().clone()).as_ref(), Ok(root.root()));
             }
         }
@@ -95,7 +98,7 @@ fn check_certified_round_trip<T: QuorumDocument + Clone + PartialEq + std::fmt::
 
 /// Parses the input as each response that replicas send to agents and operator tools, and as an agent's
 /// stored state.
-pub fn answers(bytes: &[u8]) {
+pub fn fuzz_responses(bytes: &[u8]) {
     let committee = CLUSTER.committee();
     // Each parser may accept or reject the input. The only requirement is that none panics.
     if let Ok(Heads { heads }) = from_strict_json(bytes) {

@@ -18,7 +18,7 @@ use quorate_types::{
 
 /// Fuzzes evidence verification. The first byte selects how the rest is used: as a JSON document, as encoded
 /// evidence, or as statements that one replica signs.
-pub fn evidence(bytes: &[u8]) {
+pub fn fuzz_evidence(bytes: &[u8]) {
     let mut script = FuzzScript::new(bytes);
     assert!(
         VerifiedCase::verify(bytes.get(1..).unwrap_or_default(), CLUSTER.committee()).is_err(),

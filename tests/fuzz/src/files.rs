@@ -10,7 +10,7 @@ use quorate_documents::{genesis::Genesis, rules::Rules};
 use quorate_tables::CsvTable;
 
 /// Parses the input as a policy file and checks that it round-trips.
-pub fn policies(bytes: &[u8]) {
+pub fn fuzz_policy_file(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let file = match PolicyFile::parse("fuzz.toml", text) {
         Ok(file) => file,
@@ -37,7 +37,7 @@ pub fn policies(bytes: &[u8]) {
 }
 
 /// Parses the input as a replica's and as an agent's configuration file.
-pub fn configuration(bytes: &[u8]) {
+pub fn fuzz_configuration(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let as_agent = AgentFile::parse("fuzz.toml", text, std::path::Path::new("")).err();
     for error in ReplicaConfig::check_text("fuzz.toml", text).err().into_iter().chain(as_agent) {
@@ -46,7 +46,7 @@ pub fn configuration(bytes: &[u8]) {
 }
 
 /// Parses the input as a table with a time column and any other columns.
-pub fn tables(bytes: &[u8]) {
+pub fn fuzz_tables(bytes: &[u8]) {
     let Ok(table) = CsvTable::parse(bytes, &["value"], &["timestamp", "count"]) else { return };
     for row in table.rows() {
         let Ok(row) = row else { return };

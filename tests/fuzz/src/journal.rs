@@ -29,7 +29,7 @@ const MAX_ENTRIES: usize = 32;
 
 /// Decodes a sequence of length-prefixed consensus records and application records, as a replica does during
 /// recovery.
-pub fn records(bytes: &[u8]) {
+pub fn fuzz_records(bytes: &[u8]) {
     let mut script = FuzzScript::new(bytes);
     let config = Config {
         committee: Arc::new(CLUSTER.committee().clone()),
@@ -54,7 +54,7 @@ pub fn records(bytes: &[u8]) {
             entry,
             "a record has one encoding"
         );
-        if recovery.record(record).is_err() {
+        if recovery.replay_record(record).is_err() {
             return;
         }
     }
@@ -63,7 +63,7 @@ pub fn records(bytes: &[u8]) {
 }
 
 /// Writes valid segments, corrupts them as the script directs, and reopens the journal.
-pub fn segments(bytes: &[u8]) {
+pub fn fuzz_segments(bytes: &[u8]) {
     let mut script = FuzzScript::new(bytes);
     let files = InMemoryFiles::default();
     let config = JournalConfig {
@@ -134,11 +134,11 @@ impl InMemoryFiles {
 
     fn with_file<T>(&self, name: &str, act: impl FnOnce(&mut Vec<u8>) -> Option<T>) -> Result<T, DiskError> {
         let mut files = self.0.borrow_mut();
-        files.get_mut(name).and_then(act).ok_or_else(|| missing(name))
+        files.get_mut(name).and_then(act).ok_or_else(|| not_found_error(name))
     }
 }
 
-fn missing(name: &str) -> DiskError {
+fn not_found_error(name: &str) -> DiskError {
     DiskError::Io { name: name.to_owned(), error: "no such file or byte range".to_owned() }
 }
 
@@ -150,7 +150,7 @@ impl Disk for InMemoryFiles {
     fn create(&mut self, name: &str) -> Result<(), DiskError> {
         match self.0.borrow_mut().insert(name.to_owned(), Vec::new()) {
             None => Ok(()),
-            Some(_) => Err(missing(name)),
+            Some(_) => Err(not_found_error(name)),
         }
     }
 
@@ -188,6 +188,6 @@ impl Disk for InMemoryFiles {
     }
 
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
-        self.0.borrow_mut().remove(name).map(drop).ok_or_else(|| missing(name))
+        self.0.borrow_mut().remove(name).map(drop).ok_or_else(|| not_found_error(name))
     }
 }

@@ -6,7 +6,7 @@ use quorate_types::Millis;
 use serde_json::{Value, json};
 
 /// Parses each line of the input as a request body with events, and analyses the events.
-pub fn events(bytes: &[u8]) {
+pub fn fuzz_events(bytes: &[u8]) {
     let bodies = bytes.split(|byte| *byte == b'\n').filter_map(|line| decode(line).ok());
     let events: Vec<LineageEvent> = bodies.flatten().flatten().flatten().collect();
     let again: Vec<LineageEvent> = events.iter().rev().chain(&events).cloned().collect();
@@ -25,11 +25,11 @@ pub fn events(bytes: &[u8]) {
 }
 
 /// Analyses the input as the SQL of two overlapping runs. The first byte selects the dialect.
-pub fn sql(bytes: &[u8]) {
+pub fn fuzz_sql(bytes: &[u8]) {
     const DIALECTS: [&str; 8] =
         ["postgres", "generic", "mysql", "hive", "snowflake", "bigquery", "mssql", "clickhouse"];
     let Some((dialect, sql)) = bytes.split_first() else { return };
-    events(
+    fuzz_events(
         overlapping_writers(&String::from_utf8_lossy(sql), DIALECTS[usize::from(*dialect) % DIALECTS.len()])
             .as_bytes(),
     );
@@ -40,7 +40,7 @@ fn event(second: u8, kind: &str, run: &str) -> Value {
     json!({"eventTime": time, "eventType": kind, "run": {"runId": run}, "job": {"namespace": "n", "name": run}})
 }
 
-fn lines(events: &[Value]) -> String {
+fn to_json_lines(events: &[Value]) -> String {
     events.iter().map(Value::to_string).collect::<Vec<_>>().join("\n")
 }
 
@@ -53,7 +53,7 @@ fn overlapping_writers(sql: &str, dialect: &str) -> String {
         start["inputs"] = json!([{"namespace": "postgres://db", "name": "s.t", "facets": {"version": {"datasetVersion": "1"}}}]);
         start
     });
-    lines(&[a, b, event(3, "COMPLETE", "a"), event(4, "COMPLETE", "b"), event(5, "FAIL", "w")])
+    to_json_lines(&[a, b, event(3, "COMPLETE", "a"), event(4, "COMPLETE", "b"), event(5, "FAIL", "w")])
 }
 
 /// Returns the lineage seeds, each as a target name, a seed name and the input bytes.
@@ -85,8 +85,8 @@ pub(crate) fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     pools["run"]["facets"] = json!({"quorate_pools": {"pools": [pool]}});
     let all = [
         ("lineage", "writers", overlapping_writers(REBUILD, "postgres")),
-        ("lineage", "steps", lines(&steps.collect::<Vec<_>>())),
-        ("lineage", "circle", lines(&[sensor, pools])),
+        ("lineage", "steps", to_json_lines(&steps.collect::<Vec<_>>())),
+        ("lineage", "circle", to_json_lines(&[sensor, pools])),
         ("lineage_sql", "rebuild", format!("0{REBUILD}")),
         ("lineage_sql", "merge", format!("0{MERGE}")),
     ];

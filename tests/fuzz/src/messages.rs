@@ -33,17 +33,17 @@ use quorate_types::{
 const MAX_STEPS: usize = 64;
 
 /// Decodes the input as a stream of frames from a connection.
-pub fn frames(bytes: &[u8]) {
+pub fn fuzz_frames(bytes: &[u8]) {
     let mut arrived = BytesMut::from(bytes);
     let mut again = Vec::new();
-    while let Ok(Some(frame)) = LinkFrame::take(&mut arrived) {
+    while let Ok(Some(frame)) = LinkFrame::decode_from_buffer(&mut arrived) {
         again.extend(frame.to_bytes());
     }
     assert_eq!(bytes.get(..again.len()), Some(again.as_slice()), "frames re-encode to the received bytes");
 }
 
 /// Decodes the input as the payload of one data frame, and delivers it.
-pub fn messages(bytes: &[u8]) {
+pub fn fuzz_messages(bytes: &[u8]) {
     let decoded = borsh::from_slice::<task::PeerPayload>(bytes);
     let commands = if let Ok(task::PeerPayload::Consensus(Message::Commands(commands))) = &decoded {
         Some(commands)
@@ -70,14 +70,14 @@ pub fn messages(bytes: &[u8]) {
         }
         task::PeerPayload::Batch(message) => {
             let mut batches = Batches::new(replica_index(0), 0);
-            batches.sent(Millis::ZERO, &Message::Commands(batch()));
+            batches.record_sent(Millis::ZERO, &Message::Commands(batch()));
             batches.handle(Millis::ZERO, replica_index(1), message);
             batches.handle_timer(Millis::from_secs(1));
             assert_eq!(batches.next_timeout(), None, "no message waits forever for a batch");
         }
         task::PeerPayload::Endorsement(endorsement) => {
             let mut collector = EndorsementCollector::new(Arc::new(committee.clone()), replica_index(0));
-            // The `endorsements` target checks whether it is accepted.
+            // The `fuzz_endorsements` target checks whether it is accepted.
             let _ = collector.receive(replica_index(1), endorsement);
         }
     }
@@ -95,7 +95,7 @@ pub(crate) fn outline() -> task::PeerPayload {
     let block = Arc::new(Block::new(View::new(1), replica_index(1), genesis, Payload::new(batch())));
     let whole = Message::Proposal(Proposal { block, entry: None, signature: Signature::from_bytes([0; 64]) });
     let mut leader = Batches::new(replica_index(1), 0);
-    leader.sent(Millis::ZERO, &Message::Commands(batch()));
+    leader.record_sent(Millis::ZERO, &Message::Commands(batch()));
     task::PeerPayload::Batch(
         leader.outline(Millis::ZERO, replica_index(0), &whole).expect("the leader has the batch"),
     )
@@ -156,7 +156,7 @@ fn process_outputs(core: &mut Core, records: &mut Vec<ConsensusRecord>) -> bool 
             Output::Persist(record) | Output::Append(record) => records.push(record),
             Output::Commit(committed) => {
                 let (height, snapshot) = (committed.block.height(), state(0).id());
-                let installed = core.installed();
+                let installed = core.installed_height();
                 let _ = core.handle(Millis::ZERO, Input::StateAt { height, snapshot, installed });
             }
             Output::Install { .. } => installed = true,
@@ -180,7 +180,7 @@ fn assert_evidence_verifies(evidence: Evidence) {
 
 /// Returns a snapshot of an application state. The replica under test has state 0.
 fn state(which: u8) -> StateSnapshot {
-    StateSnapshot::of(&[which]).expect("the state is within the size limit")
+    StateSnapshot::from_bytes(&[which]).expect("the state is within the size limit")
 }
 
 /// Three Byzantine peers of the replica under test, which sign whatever the script selects.
@@ -193,7 +193,7 @@ struct ByzantinePeers {
 }
 
 /// Fuzzes one replica's consensus core with peers that may sign anything.
-pub fn replica(bytes: &[u8]) {
+pub fn fuzz_replica(bytes: &[u8]) {
     let mut script = FuzzScript::new(bytes);
     let committee = CLUSTER.committee().clone();
     let genesis = QuorumCertificate::genesis(&committee);
@@ -234,7 +234,7 @@ pub fn replica(bytes: &[u8]) {
     }
     let mut recovery = CoreRecovery::new(config(0));
     for record in records {
-        recovery.record(record).expect("a replica recovers from its own journal");
+        recovery.replay_record(record).expect("a replica recovers from its own journal");
     }
     let (read, committed) = (recovery.finish().committed_height(), core.committed_height());
     assert_eq!(read, committed, "recovery restores the committed height");
@@ -442,7 +442,7 @@ fn commands(script: &mut FuzzScript<'_>) -> Vec<Command> {
 }
 
 /// Fuzzes the endorsement collector with peers that may endorse anything.
-pub fn endorsements(bytes: &[u8]) {
+pub fn fuzz_endorsements(bytes: &[u8]) {
     let mut script = FuzzScript::new(bytes);
     let committee = Arc::new(CLUSTER.committee().clone());
     let mut collector = EndorsementCollector::new(Arc::clone(&committee), replica_index(0));
@@ -451,14 +451,14 @@ pub fn endorsements(bytes: &[u8]) {
         if script.is_exhausted() {
             break;
         }
-        let subject = subject(&mut script);
+        let subject = generate_subject(&mut script);
         let body = vec![b'0' + script.byte() % 2];
         let signed = match script.pick(6) {
             0 => collector
                 .endorse(&subject, PLAN_TYPE, body, &CLUSTER.replicas[0])
                 .map_or_else(Vec::new, |(_, signed)| signed),
             1 => collector.collect(&subject, PLAN_TYPE, body),
-            2 => collector.settle_plans(script.number()),
+            2 => collector.mark_plans_derived_through(script.number()),
             3 => {
                 let decoded = borsh::from_slice::<Endorsement>(script.bytes());
                 decoded
@@ -496,12 +496,12 @@ pub fn endorsements(bytes: &[u8]) {
         }
     }
     assert!(
-        collector.own().iter().all(|own| own.signer == replica_index(0)),
+        collector.own_recent_endorsements().iter().all(|own| own.signer == replica_index(0)),
         "only the local replica's endorsements are resent"
     );
 }
 
-fn subject(script: &mut FuzzScript<'_>) -> EndorsementSubject {
+fn generate_subject(script: &mut FuzzScript<'_>) -> EndorsementSubject {
     let kind = if script.flag() { SubjectKind::Plan } else { SubjectKind::Head };
     EndorsementSubject { kind, number: script.number(), of: ["pool", "dag", ""][script.pick(3)].to_owned() }
 }

@@ -10,7 +10,8 @@ use serde_json::json;
 
 use crate::{
     commands::{
-        LogGenerator, START_MS, generate_and_commit_blocks, head, new_cycle, plan, receipt, report, stop,
+        LogGenerator, START_MS, generate_and_commit_blocks, head, new_cycle, plan, receipt, report,
+        signed_stop_request,
     },
     evidence::{double_vote, invalid_certificate},
     messages::{endorsement, outline},
@@ -53,11 +54,11 @@ pub fn all() -> Vec<Seed> {
     let parts = [
         link_seeds(),
         journal_seeds(),
-        documents(),
-        commands(),
-        telemetry(),
-        files(),
-        scripts(),
+        document_seeds(),
+        command_seeds(),
+        telemetry_seeds(),
+        file_seeds(),
+        script_seeds(),
         crate::lineage::seeds(),
     ];
     parts.into_iter().flatten().collect()
@@ -67,7 +68,7 @@ fn seed(target: &'static str, name: impl Into<String>, bytes: impl Into<Vec<u8>>
     (target, name.into(), bytes.into())
 }
 
-fn encoded(value: &impl borsh::BorshSerialize) -> Vec<u8> {
+fn encode_borsh(value: &impl borsh::BorshSerialize) -> Vec<u8> {
     borsh::to_vec(value).expect("writing to memory does not fail")
 }
 
@@ -86,9 +87,9 @@ fn link_seeds() -> Vec<Seed> {
     let pong = LinkFrame::Pong { number: 7, time: UnixMillis::new(START_MS) };
     let sent = [
         LinkFrame::Hello(Greeting {
-            hello: Hello::of(CLUSTER.committee()),
-            process: ProcessId::numbered(1),
-            met: Some(ProcessId::numbered(2)),
+            hello: Hello::for_committee(CLUSTER.committee()),
+            process: ProcessId::from_repeated_byte(1),
+            met: Some(ProcessId::from_repeated_byte(2)),
         }),
         LinkFrame::Ping { number: 7 },
         pong,
@@ -97,12 +98,12 @@ fn link_seeds() -> Vec<Seed> {
     let mut seeds = vec![
         seed("frames", "connection", sent.iter().flat_map(LinkFrame::to_bytes).collect::<Vec<_>>()),
         seed("frames", "empty-data", LinkFrame::Data(Bytes::new()).to_bytes()),
-        seed("messages", "outline", encoded(&outline())),
-        seed("messages", "endorsement", encoded(&task::PeerPayload::Endorsement(endorsement.clone()))),
+        seed("messages", "outline", encode_borsh(&outline())),
+        seed("messages", "endorsement", encode_borsh(&task::PeerPayload::Endorsement(endorsement.clone()))),
         seed(
             "endorsements",
             "received",
-            [b"\x01\x03\x00\x00\x03".as_slice(), &length_prefixed(&encoded(&endorsement))].concat(),
+            [b"\x01\x03\x00\x00\x03".as_slice(), &length_prefixed(&encode_borsh(&endorsement))].concat(),
         ),
     ];
     seeds.extend(run.messages.into_iter().map(|(name, bytes)| seed("messages", name, bytes)));
@@ -111,7 +112,7 @@ fn link_seeds() -> Vec<Seed> {
 
 fn journal_seeds() -> Vec<Seed> {
     let run = ConsensusTrace::record_a_few_views();
-    let tick = tick();
+    let tick = tick_command();
     let seals = [
         SigningRecord::Report { window: WindowIndex::new(100), head: tick.head, body: tick.body },
         SigningRecord::Endorsed {
@@ -119,9 +120,9 @@ fn journal_seeds() -> Vec<Seed> {
             digest: Digest::of(b"head"),
         },
     ];
-    let notes: Vec<u8> = seals.iter().flat_map(|seal| length_prefixed(&encoded(seal))).collect();
+    let notes: Vec<u8> = seals.iter().flat_map(|seal| length_prefixed(&encode_borsh(seal))).collect();
     let history: Vec<u8> =
-        run.records.iter().take(40).flat_map(|record| length_prefixed(&encoded(record))).collect();
+        run.records.iter().take(40).flat_map(|record| length_prefixed(&encode_borsh(record))).collect();
     vec![
         seed("records", "notes", notes),
         seed("records", "history", history),
@@ -208,9 +209,9 @@ impl ConsensusTrace {
                 }
                 Output::Commit(committed) => {
                     let height = committed.block.height();
-                    let state = StateSnapshot::of(&height.number().to_le_bytes())
+                    let state = StateSnapshot::from_bytes(&height.number().to_le_bytes())
                         .expect("the state is within the size limit");
-                    let (snapshot, installed) = (state.id(), core.installed());
+                    let (snapshot, installed) = (state.id(), core.installed_height());
                     let _ = core.handle(Millis::ZERO, Input::StateAt { height, snapshot, installed });
                 }
                 Output::Persist(_)
@@ -245,16 +246,18 @@ impl ConsensusTrace {
         let kept =
             self.messages.iter().filter(|(name, _)| name.trim_end_matches(char::is_numeric) == kind).count();
         if kept < SEEDS_PER_KIND {
-            self.messages
-                .push((format!("{kind}{kept}"), encoded(&task::PeerPayload::Consensus(message.clone()))));
+            self.messages.push((
+                format!("{kind}{kept}"),
+                encode_borsh(&task::PeerPayload::Consensus(message.clone())),
+            ));
         }
     }
 }
 
-fn documents() -> Vec<Seed> {
+fn document_seeds() -> Vec<Seed> {
     let (plan, agent) = (plan(1, 1), &CLUSTER.agents[0]);
     let head = head(&plan, 1);
-    let (receipt, stop) = (receipt(&plan, 1, agent), stop(1, &CLUSTER.operators[0]));
+    let (receipt, stop) = (receipt(&plan, 1, agent), signed_stop_request(1, &CLUSTER.operators[0]));
     let certified = |kind, body| signed_envelope(kind, body, &CLUSTER.replicas[..3]);
     let (plan_envelope, head_envelope) =
         (certified(PLAN_TYPE, plan.to_bytes()), certified(HEAD_TYPE, head.to_bytes()));
@@ -272,7 +275,7 @@ fn documents() -> Vec<Seed> {
     let proven =
         VerifiedEvidence::verify(double_vote(1, 7), CLUSTER.committee()).expect("the evidence verifies");
     // The view, height and block of a certificate without signatures, followed by no timeout certificate.
-    let certificates = encoded(&(3_u64, 2_u64, Digest::of(b"block"), 0_u32, false));
+    let certificates = encode_borsh(&(3_u64, 2_u64, Digest::of(b"block"), 0_u32, false));
     // Two votes of the first replica for different blocks in view 1.
     let vote = |block: u8| {
         [&[2, 1], length_prefixed(&[&[1], [0; 15].as_slice(), &[block; 32]].concat()).as_slice()].concat()
@@ -290,11 +293,11 @@ fn documents() -> Vec<Seed> {
         seed("documents", "stop", body(3, body_of(&stop))),
         seed("documents", "root", body(4, CLUSTER.root.root().to_bytes())),
         seed("evidence", "document", [&[0], proven.to_json().as_slice()].concat()),
-        seed("evidence", "encoded", [&[1], encoded(proven.evidence()).as_slice()].concat()),
+        seed("evidence", "encoded", [&[1], encode_borsh(proven.evidence()).as_slice()].concat()),
         seed(
             "evidence",
             "certificate",
-            [&[1], encoded(&invalid_certificate(2, certificates)).as_slice()].concat(),
+            [&[1], encode_borsh(&invalid_certificate(2, certificates)).as_slice()].concat(),
         ),
         seed("evidence", "signed", votes),
         seed("envelopes", "plan", plan_envelope),
@@ -309,12 +312,12 @@ fn documents() -> Vec<Seed> {
     ]
 }
 
-fn tick() -> EncodedCommand {
+fn tick_command() -> EncodedCommand {
     let tick = Tick { replica: replica_index(0), signed_at: UnixMillis::new(START_MS) };
     ControlCommand::Tick(tick.sign(&CLUSTER.committee().domain(0), &CLUSTER.replicas[0])).encode()
 }
 
-fn commands() -> Vec<Seed> {
+fn command_seeds() -> Vec<Seed> {
     let plan = plan(1, 1);
     let one = |name: &str, command: EncodedCommand| {
         seed("commands", name, [length_prefixed(&command.head), command.body].concat())
@@ -323,21 +326,25 @@ fn commands() -> Vec<Seed> {
         report(0, WindowIndex::new(100), START_MS + 12_000, false, crate::commands::example_summary());
     let envelope = signed_envelope(PLAN_TYPE, plan.to_bytes(), &CLUSTER.replicas[..3]);
     vec![
-        one("tick", tick()),
+        one("tick", tick_command()),
         one("report", report.encode()),
         one("certified", ControlCommand::Certified { envelope }.encode()),
         one("receipt", ControlCommand::Receipt { envelope: receipt(&plan, 1, &CLUSTER.agents[0]) }.encode()),
         one("evidence", ControlCommand::Evidence(double_vote(1, 7)).encode()),
-        one("stop", ControlCommand::OperatorRequest { envelope: stop(1, &CLUSTER.operators[0]) }.encode()),
+        one(
+            "stop",
+            ControlCommand::OperatorRequest { envelope: signed_stop_request(1, &CLUSTER.operators[0]) }
+                .encode(),
+        ),
     ]
 }
 
-fn telemetry() -> Vec<Seed> {
+fn telemetry_seeds() -> Vec<Seed> {
     let mut seeds = vec![
-        seed("otlp", "gauge", [b"\x01".as_slice(), &gauge()].concat()),
-        seed("otlp_compressed", "gauge", [b"\x01\x01\x00".as_slice(), &gauge()].concat()),
-        seed("recordings", "two", packed(&[request(1, gauge()), request(2, Vec::new())])),
-        seed("recordings", "none", packed(&[])),
+        seed("otlp", "gauge", [b"\x01".as_slice(), &gauge_body()].concat()),
+        seed("otlp_compressed", "gauge", [b"\x01\x01\x00".as_slice(), &gauge_body()].concat()),
+        seed("recordings", "two", pack_requests(&[request(1, gauge_body()), request(2, Vec::new())])),
+        seed("recordings", "none", pack_requests(&[])),
     ];
     let recorded: &[(&str, &[u8])] = &[
         ("sdk", include_bytes!("../../data/otlp-sdk.otlp.gz")),
@@ -406,7 +413,7 @@ fn plain_samples() -> Vec<u8> {
     json!({"source": "engine", "samples": samples}).to_string().into_bytes()
 }
 
-fn gauge() -> Vec<u8> {
+fn gauge_body() -> Vec<u8> {
     let nanos = u128::from(NOW.as_millis()) * 1_000_000;
     let point = json!({
         "attributes": [{"key": "pool_name", "value": {"stringValue": "extract_pool"}}],
@@ -433,26 +440,26 @@ fn request(n: u64, body: Vec<u8>) -> RecordedRequest {
     }
 }
 
-fn packed(requests: &[RecordedRequest]) -> Vec<u8> {
+fn pack_requests(requests: &[RecordedRequest]) -> Vec<u8> {
     let mut bytes = Vec::new();
     recording::pack(requests, &mut bytes).expect("writing to memory does not fail");
     bytes
 }
 
-const TABLE: &str =
+const SAMPLE_CSV: &str =
     "time,host,value\n13/04/2024 08:00,a,28.7\n04/05/2024 8:10 PM,b,\n2024-04-13T08:20:00+02:00,c,1.990\n";
 
-fn files() -> Vec<Seed> {
+fn file_seeds() -> Vec<Seed> {
     vec![
         seed("policies", "example", POLICY_EXAMPLE),
         seed("policies", "world", POLICIES),
         seed("policies", "airflow", include_str!("../../../examples/policies/airflow.toml")),
         seed("policies", "actions", include_str!("../../../examples/policies/actions.toml")),
-        seed("tables", "plain", TABLE),
+        seed("tables", "plain", SAMPLE_CSV),
         seed(
             "tables",
             "title",
-            format!("sep=;\r\nLoad\r\n\r\n{}", TABLE.replace(',', ";").replace('.', ",")),
+            format!("sep=;\r\nLoad\r\n\r\n{}", SAMPLE_CSV.replace(',', ";").replace('.', ",")),
         ),
         seed("tables", "numbers", "1.5\t2\n45000\t1,990\n60000.25\t-1.2e3\n"),
         seed("configuration", "example", REPLICA_EXAMPLE),
@@ -463,7 +470,7 @@ fn files() -> Vec<Seed> {
 
 /// Returns the seeds of the fuzz targets that interpret their input as a script: a sequence of choices, whose
 /// meaning each target defines.
-fn scripts() -> Vec<Seed> {
+fn script_seeds() -> Vec<Seed> {
     let begin: &[u8] = &[5, 1, 1, 1, 1];
     // Windows with one series each: `queue` from source `engine`, without attributes, at a level of 100.
     let window: &[u8] = &[6, 1, 0, 0, 0, 9, 3, 3, 100, 0, 0];

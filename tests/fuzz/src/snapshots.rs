@@ -33,21 +33,31 @@ pub fn snapshots(bytes: &[u8]) {
         }
     }
     restored.install(&snapshot).expect("a cycle accepts another cycle's snapshot");
-    assert_eq!(restored.root(), cycle.root(), "a snapshot contains the whole state");
+    assert_eq!(
+        restored.snapshot_root_digest(),
+        cycle.snapshot_root_digest(),
+        "a snapshot contains the whole state"
+    );
     for block in generate_and_commit_blocks(&mut log, &mut script, &mut cycle, MAX_COMMANDS) {
         restored.commit(&block);
         restored.tick(UnixMillis::new(log.now));
     }
     drop(drain_outputs(&mut restored, &mut other));
-    assert_eq!(restored.root(), cycle.root(), "the restored cycle stays equal to the original");
+    assert_eq!(
+        restored.snapshot_root_digest(),
+        cycle.snapshot_root_digest(),
+        "the restored cycle stays equal to the original"
+    );
 }
 
 /// Tries to install arbitrary bytes as a snapshot.
 pub fn bytes(bytes: &[u8]) {
     let mut cycle = new_cycle(0);
-    let before = cycle.root();
+    let before = cycle.snapshot_root_digest();
     match cycle.install(bytes) {
         Ok(()) => assert_eq!(cycle.snapshot(), bytes, "a snapshot has one encoding"),
-        Err(_) => assert_eq!(cycle.root(), before, "a rejected snapshot does not change the state"),
+        Err(_) => {
+            assert_eq!(cycle.snapshot_root_digest(), before, "a rejected snapshot does not change the state");
+        }
     }
 }

@@ -30,7 +30,7 @@ pub const NOW: UnixMillis = UnixMillis::new(1_760_000_000_000);
 /// Decodes an OTLP body and summarises it into a window. The first byte selects protobuf or JSON.
 pub fn otlp(bytes: &[u8]) {
     let Some((form, body)) = bytes.split_first() else { return };
-    let format = format(*form);
+    let format = select_otlp_format(*form);
     // Replay uses a separate parser for the same bytes, so fuzz that too.
     drop(map_times(body, Some(format.content_type()), None, &|time| time.wrapping_add(1)));
     let Ok(batch) = decode_within(body, format, None, MAX_BODY_BYTES) else { return };
@@ -41,7 +41,7 @@ pub fn otlp(bytes: &[u8]) {
 /// the format and the compression.
 pub fn otlp_compressed(bytes: &[u8]) {
     let mut script = FuzzScript::new(bytes);
-    let (format, is_gzip, is_compressed) = (format(script.byte()), script.flag(), script.flag());
+    let (format, is_gzip, is_compressed) = (select_otlp_format(script.byte()), script.flag(), script.flag());
     let encoding = if is_gzip { "gzip" } else { "deflate" };
     let decode = |body: &[u8], encoding: Option<&str>| -> Result<Batch, DecodeError> {
         decode_within(body, format, encoding, MAX_BODY_BYTES)
@@ -89,7 +89,7 @@ pub fn samples(bytes: &[u8]) {
     }
 }
 
-fn format(form: u8) -> OtlpFormat {
+fn select_otlp_format(form: u8) -> OtlpFormat {
     [OtlpFormat::Protobuf, OtlpFormat::Json][usize::from(form & 1)]
 }
 
@@ -102,7 +102,8 @@ fn comparable_summary(batch: &Batch) -> (usize, String) {
 
 fn ingest_and_check(batch: &Batch) {
     let parameters = &CLUSTER.genesis.parameters;
-    let mut monitor = Monitor::new(MonitorParameters::of(Rules::NEWEST, parameters), NOW);
+    let mut monitor =
+        Monitor::new(MonitorParameters::from_cluster_parameters(Rules::NEWEST, parameters), NOW);
     let ingested = monitor.ingest(batch, NOW);
     let refused: u64 = ingested.rejected.values().sum();
     assert!(ingested.accepted + refused >= batch.len() as u64, "every point is either accepted or rejected");

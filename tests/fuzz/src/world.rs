@@ -53,7 +53,7 @@ impl FuzzCluster {
         let genesis = genesis(&agents);
         let root = root(&replicas, &owners, &operators, &genesis);
         let envelope = signed_envelope(ROOT_TYPE, root.to_bytes(), &owners);
-        let root = VerifiedRoot::first(&envelope).expect("the test cluster's root verifies");
+        let root = VerifiedRoot::verify_first(&envelope).expect("the test cluster's root verifies");
         Self { replicas, operators, agents, owners, genesis, root }
     }
 

@@ -26,14 +26,14 @@ const MUTATIONS_PER_INPUT: u64 = 24;
 /// The maximum total size of all corpora, which keeps a clone of the repository small.
 const MAX_CORPUS_BYTES: usize = 1024 * 1024;
 
-fn corpus() -> PathBuf {
+fn corpus_directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus")
 }
 
 /// Returns the committed inputs and freshly generated seeds, because an encoding may have changed since the
 /// corpus was written.
 fn inputs(target: &FuzzTarget, seeds: &[Seed]) -> Vec<(String, Vec<u8>)> {
-    let entries = fs::read_dir(corpus().join(target.name)).expect("each target has a corpus");
+    let entries = fs::read_dir(corpus_directory().join(target.name)).expect("each target has a corpus");
     let mut paths: Vec<PathBuf> =
         entries.map(|entry| entry.expect("the corpus directory is readable").path()).collect();
     paths.sort();
@@ -69,7 +69,7 @@ fn no_input_panics_or_takes_more_memory_than_its_bound() {
             run_with_memory_limit(target, &input, &ALLOCATOR);
             for round in 0..changed {
                 let mut input = input.clone();
-                FuzzScript::new(&noise(round, &input)).mutate(&mut input);
+                FuzzScript::new(&pseudo_random_bytes(round, &input)).mutate(&mut input);
                 println!("{name}, mutation {round}");
                 run_with_memory_limit(target, &input, &ALLOCATOR);
             }
@@ -79,7 +79,7 @@ fn no_input_panics_or_takes_more_memory_than_its_bound() {
 }
 
 /// Returns pseudo-random bytes that depend only on `round` and `input`.
-fn noise(round: u64, input: &[u8]) -> Vec<u8> {
+fn pseudo_random_bytes(round: u64, input: &[u8]) -> Vec<u8> {
     let mut state = input
         .iter()
         .fold(round.wrapping_add(1), |sum, byte| sum.wrapping_mul(31).wrapping_add(u64::from(*byte)));

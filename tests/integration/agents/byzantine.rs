@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use super::replica::{MockQuorum, MockReplica, MockReplicaBehaviour, recent_plan};
-use crate::harness::fixture::{agent_key, cluster_of, root, slots, target, verified_root};
+use crate::harness::fixture::{agent_key, cluster_id, root, slots, target, verified_root};
 use quorate_agent::{
     Agent, AgentEvent, AgentReplicaClient, AgentSettings, ResponseFaultKind,
     actuator::{Actuator, ActuatorError},
@@ -58,7 +58,7 @@ impl Actuator for InMemoryTarget {
     }
 
     async fn set(&self, plan: &Certified<Plan>, aim: ApplyGoal, _: PlanAttempt) -> Result<(), ActuatorError> {
-        *self.state.lock().expect("the mutex is not poisoned") = aim.of(plan.document());
+        *self.state.lock().expect("the mutex is not poisoned") = aim.state_in(plan.document());
         self.sets.fetch_add(1, Ordering::SeqCst);
         Ok(())
     }
@@ -205,7 +205,7 @@ async fn assert_agent_tolerates(
         "{behaviour:?}: the certified plan is applied exactly once"
     );
     let verify = |receipt: &Vec<u8>| {
-        VerifiedReceipt::verify(receipt, &agent_key().public(), cluster_of(&root()))
+        VerifiedReceipt::verify(receipt, &agent_key().public(), cluster_id(&root()))
             .expect("the agent signed the receipt")
     };
     // f + 1 replicas acknowledged the receipt. The Byzantine replica may be one of them.

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::{
     processes::AgentSandbox,
-    replica::{json, read_request},
+    replica::{read_request, write_json_response},
 };
 use crate::harness::{
     cluster::{DevTestCluster, Options, REPLICAS, TARGET},
@@ -30,7 +30,11 @@ fn start_replay_server(heads: String) -> String {
             thread::spawn(move || -> io::Result<()> {
                 while let Some(asked) = read_request(&mut stream)? {
                     let is_heads = asked.path.starts_with("/v1/heads");
-                    json(&mut stream, "200 OK", if is_heads { &heads } else { r#"{"plans":[]}"# })?;
+                    write_json_response(
+                        &mut stream,
+                        "200 OK",
+                        if is_heads { &heads } else { r#"{"plans":[]}"# },
+                    )?;
                 }
                 Ok(())
             });
@@ -42,23 +46,23 @@ fn start_replay_server(heads: String) -> String {
 #[test]
 fn two_agents_apply_a_change_once_although_one_address_replays_an_old_head() {
     let cluster = DevTestCluster::start(&Options::default());
-    let engine = cluster.engine();
+    let engine = cluster.start_engine();
     cluster.wait_for_event("r0", "window_final", |reported| {
         reported["series"] != 0 && reported["reports"] == REPLICAS
     });
     let first = cluster.eventually("a first head", || {
-        let answer = http::get(cluster.http(0), "/v1/heads?shard=0&after=0&wait=1")?;
+        let answer = http::get(cluster.http_address(0), "/v1/heads?shard=0&after=0&wait=1")?;
         let text = String::from_utf8(answer).ok()?;
         let heads: Value = serde_json::from_str(&text).ok()?;
         heads["heads"].as_array().filter(|heads| !heads.is_empty()).map(|_| text)
     });
-    let layout = Layout::of(cluster.directory().to_owned());
+    let layout = Layout::new(cluster.directory().to_owned());
     let target = TargetId::new(TARGET).expect("a valid name");
     let root = fs::read(layout.root()).expect("the cluster was created");
     let key = read_secret_key(&layout.agent_key(&target)).expect("the cluster was created");
     let site = AgentSandbox::for_cluster(TARGET, &root, &key);
     let mut addresses = vec![start_replay_server(first)];
-    addresses.extend((0..3).map(|index| format!("http://{}", cluster.http(index))));
+    addresses.extend((0..3).map(|index| format!("http://{}", cluster.http_address(index))));
     let agents = ["one", "two"].map(|name| site.start_agent(name, &addresses));
     engine.set_backlog(30);
 

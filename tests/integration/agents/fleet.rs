@@ -24,7 +24,7 @@ command = ["sh", "-c", 'echo "$0 $1" >> calls; echo "{\"kind\":\"slots\",\"slots
 "#;
 
 #[test]
-fn one_key_and_one_process_serve_more_targets_than_a_shard_has() {
+fn one_agent_process_with_one_key_serves_more_targets_than_fit_in_a_shard() {
     // The filler targets sort first, so the target with a policy is in the second shard.
     let filler = |number| {
         format!(
@@ -40,7 +40,7 @@ fn one_key_and_one_process_serve_more_targets_than_a_shard_has() {
         policy,
         ..Options::default()
     });
-    let engine = cluster.engine();
+    let engine = cluster.start_engine();
     engine.set_backlog(30);
     cluster.wait_for_event("agent", "serving", |reported| reported["targets"] == 257);
     cluster.wait_for_event("agent", "applied", |reported| {
@@ -56,7 +56,7 @@ fn one_key_and_one_process_serve_more_targets_than_a_shard_has() {
         command.current_dir(cluster.directory()).args(line.split(' '));
         command
             .env("QUORATE_ROOT", "root.json")
-            .env("QUORATE_REPLICAS", format!("http://{}", cluster.http(0)));
+            .env("QUORATE_REPLICAS", format!("http://{}", cluster.http_address(0)));
         command
     };
     fs::write(cluster.directory().join("second.toml"), AGENT_FILE).expect("the test has write access");
@@ -90,13 +90,8 @@ fn one_key_and_one_process_serve_more_targets_than_a_shard_has() {
     cluster.eventually("both receipts", || (cluster.events("r0", "receipt_logged").len() >= 2).then_some(()));
     // `wait` closes the agent's standard input, which makes it exit.
     assert!(second.wait().expect("it was started").success());
-    let reported: Vec<Value> =
-        cluster.text("second.jsonl").lines().map(|line| serde_json::from_str(line).expect(line)).collect();
-    assert!(
-        reported
-            .iter()
-            .any(|reported| reported["targets"] == 1 && reported["unmatched"][0] == "prefect/{pool}"),
-        "{reported:?}"
-    );
-    assert_eq!(cluster.text("calls"), "extract_pool read\n", "the plan had taken effect");
+    let text = cluster.read_text("second.jsonl");
+    let mut events = text.lines().map(|line| serde_json::from_str::<Value>(line).expect(line));
+    assert!(events.any(|event| event["targets"] == 1 && event["unmatched"][0] == "prefect/{pool}"), "{text}");
+    assert_eq!(cluster.read_text("calls"), "extract_pool read\n", "the plan had taken effect");
 }

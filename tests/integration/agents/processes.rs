@@ -74,7 +74,7 @@ impl AgentSandbox {
         let site = Self {
             directory: tempfile::tempdir().expect("a temporary directory"),
             target: target.to_owned(),
-            cluster: VerifiedRoot::first(root).expect("the root is valid").committee().cluster(),
+            cluster: VerifiedRoot::verify_first(root).expect("the root is valid").committee().cluster(),
             agent: agent.public(),
         };
         site.write("root.json", root);
@@ -199,12 +199,12 @@ fn urls<const N: usize>(replicas: [&MockReplica; N]) -> [String; N] {
     replicas.map(MockReplica::url)
 }
 
-fn honest(quorum: &MockQuorum) -> [MockReplica; 3] {
+fn start_honest_replicas(quorum: &MockQuorum) -> [MockReplica; 3] {
     std::array::from_fn(|_| MockReplica::start(MockReplicaBehaviour::Honest, quorum))
 }
 
 /// Returns a plan with sequence number `seq` that resizes the pool from `from` to `to` slots.
-fn plan_from(seq: u64, from: u32, to: u32) -> Plan {
+fn resize_plan(seq: u64, from: u32, to: u32) -> Plan {
     Plan {
         seq: CycleNumber::new(seq),
         preconditions: Preconditions { state: slots(from) },
@@ -217,14 +217,14 @@ fn plan_from(seq: u64, from: u32, to: u32) -> Plan {
 #[test]
 fn two_agents_on_one_target_change_it_once_despite_a_byzantine_replica() {
     let (site, quorum) = (AgentSandbox::new(), MockQuorum::start());
-    let [a, b, c] = honest(&quorum);
+    let [a, b, c] = start_honest_replicas(&quorum);
     for (behaviour, seq, from, to) in
         [(MockReplicaBehaviour::EndlessBody, 37, 3, 6), (MockReplicaBehaviour::Redirect, 38, 6, 4)]
     {
         let liar = MockReplica::start(behaviour, &quorum);
         let before = site.changes().len();
         let agents = ["one", "two"].map(|name| site.start_agent(name, &urls([&liar, &a, &b, &c])));
-        quorum.publish(&plan_from(seq, from, to));
+        quorum.publish(&resize_plan(seq, from, to));
         let outcomes = agents.each_ref().map(|agent| {
             let receipt = || site.receipt(agent).filter(|receipt| receipt.seq == CycleNumber::new(seq));
             let receipt = site.eventually("a receipt", receipt);
@@ -248,9 +248,9 @@ fn two_agents_on_one_target_change_it_once_despite_a_byzantine_replica() {
 fn an_agent_killed_before_or_after_a_change_recovers_and_applies_it_once() {
     for (marker, changes) in [("kill-before", 0), ("kill-after", 1)] {
         let (site, quorum) = (AgentSandbox::new(), MockQuorum::start());
-        let [a, b, c] = honest(&quorum);
+        let [a, b, c] = start_honest_replicas(&quorum);
         site.write(marker, b"");
-        quorum.publish(&plan_from(37, 3, 6));
+        quorum.publish(&resize_plan(37, 3, 6));
         let mut agent = site.start_agent("agent", &urls([&a, &b, &c]));
         let ended = agent.wait_for_exit(&site);
         assert_eq!(ended.signal(), Some(9), "{marker}: {ended}");
@@ -273,11 +273,11 @@ fn an_agent_killed_before_or_after_a_change_recovers_and_applies_it_once() {
 #[test]
 fn a_contradiction_makes_the_agent_exit_on_every_start_until_it_is_cleared() {
     let (site, quorum) = (AgentSandbox::new(), MockQuorum::start());
-    let [a, b, c] = honest(&quorum);
-    quorum.publish(&plan_from(37, 3, 6));
+    let [a, b, c] = start_honest_replicas(&quorum);
+    quorum.publish(&resize_plan(37, 3, 6));
     let mut agent = site.start_agent("agent", &urls([&a, &b, &c]));
     site.eventually("a receipt", || site.receipt(&agent));
-    quorum.publish(&plan_from(37, 3, 7));
+    quorum.publish(&resize_plan(37, 3, 7));
     assert_eq!(agent.wait_for_exit(&site).code(), Some(4));
     let reported =
         site.find_event(&agent, "equivocation", |_| true).expect("the agent reports the equivocation");
@@ -286,7 +286,7 @@ fn a_contradiction_makes_the_agent_exit_on_every_start_until_it_is_cleared() {
     let receipt = site.receipt(&agent).expect("the agent wrote a receipt");
     assert_eq!(receipt.outcome, ReceiptOutcome::Refused { why: Refusal::Contradiction });
 
-    quorum.publish(&plan_from(38, 6, 8));
+    quorum.publish(&resize_plan(38, 6, 8));
     assert_eq!(
         site.start_agent("agent", &urls([&a, &b, &c])).wait_for_exit(&site).code(),
         Some(4),

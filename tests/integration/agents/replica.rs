@@ -15,7 +15,7 @@ use std::{
 };
 
 use crate::harness::fixture::{
-    head_of, plan, replica_keys, sign_envelope, signed_head, signed_plan, slots, target,
+    head_with_plan, plan, replica_keys, sign_envelope, signed_head, signed_plan, slots, target,
 };
 use quorate_documents::{
     head::{HEAD_TYPE, Head, HeadEntry, Mode},
@@ -61,7 +61,7 @@ struct MockQuorumState {
 impl MockQuorum {
     /// Starts a quorum with no certified plan. It keeps certifying new heads until it is dropped.
     pub(crate) fn start() -> Self {
-        let mut head = head_of(1, Mode::Act, &plan());
+        let mut head = head_with_plan(1, Mode::Act, &plan());
         head.time = wall_clock();
         head.targets =
             vec![HeadEntry { target: target(), seq: CycleNumber::ZERO, plan: Digest::ZERO, mode: Mode::Act }];
@@ -95,7 +95,7 @@ impl MockQuorum {
     /// Certifies a plan.
     pub(crate) fn publish(&self, plan: &Plan) {
         self.change(|agreed| {
-            agreed.head.targets = head_of(0, Mode::Act, plan).targets;
+            agreed.head.targets = head_with_plan(0, Mode::Act, plan).targets;
             agreed.plan = Some(plan.clone());
         });
     }
@@ -223,7 +223,7 @@ impl MockReplica {
                     continue;
                 }
                 // The thread exits when the client disconnects. It is never joined.
-                thread::spawn(move || served.exchange(stream));
+                thread::spawn(move || served.serve_connection(stream));
             }
         });
         Self { address, down, followed, most_at_once }
@@ -246,7 +246,7 @@ pub(crate) struct MockHttpRequest {
 }
 
 impl MockReplicaHandler {
-    fn exchange(&self, mut stream: TcpStream) -> io::Result<()> {
+    fn serve_connection(&self, mut stream: TcpStream) -> io::Result<()> {
         while let Some(asked) = read_request(&mut stream)? {
             let is_heads = asked.path.starts_with("/v1/heads");
             if is_heads {
@@ -272,7 +272,7 @@ impl MockReplicaHandler {
             {
                 self.quorum.lock_state().receipts.push(asked.body.clone());
             }
-            return json(stream, "202 Accepted", r#"{"status":"queued"}"#);
+            return write_json_response(stream, "202 Accepted", r#"{"status":"queued"}"#);
         }
         let is_heads = path.starts_with("/v1/heads");
         if let Some(transport) = self.inject_transport_fault(stream) {
@@ -282,11 +282,11 @@ impl MockReplicaHandler {
         let documents: Vec<_> =
             documents.into_iter().map(|bytes| String::from_utf8(bytes).expect("JSON is UTF-8")).collect();
         let name = if is_heads { "heads" } else { "plans" };
-        json(stream, "200 OK", &format!("{{\"{name}\":[{}]}}", documents.join(",")))
+        write_json_response(stream, "200 OK", &format!("{{\"{name}\":[{}]}}", documents.join(",")))
     }
 
     fn honest_head(&self, path: &str) -> Vec<Vec<u8>> {
-        let (after, wait) = (number_in(path, "after="), number_in(path, "wait="));
+        let (after, wait) = (parse_number_after(path, "after="), parse_number_after(path, "wait="));
         self.quorum.head_after(after, Duration::from_secs(wait)).into_iter().collect()
     }
 
@@ -385,9 +385,13 @@ impl MockReplicaHandler {
                 "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: 1000\r\n\r\n{\"heads\":[",
             ),
             MockReplicaBehaviour::ClosesAtOnce => write_and_close(stream, ""),
-            MockReplicaBehaviour::Html => json(stream, "200 OK", "<html>\u{1b}[2J</html>"),
-            MockReplicaBehaviour::OtherJson => json(stream, "200 OK", r#"{"heads":[],"more":1.5}"#),
-            MockReplicaBehaviour::Error => json(stream, "500 Internal Server Error", &"x".repeat(10_000)),
+            MockReplicaBehaviour::Html => write_json_response(stream, "200 OK", "<html>\u{1b}[2J</html>"),
+            MockReplicaBehaviour::OtherJson => {
+                write_json_response(stream, "200 OK", r#"{"heads":[],"more":1.5}"#)
+            }
+            MockReplicaBehaviour::Error => {
+                write_json_response(stream, "500 Internal Server Error", &"x".repeat(10_000))
+            }
             MockReplicaBehaviour::NoContent => write_and_close(stream, "HTTP/1.1 204 No Content\r\n\r\n"),
             MockReplicaBehaviour::Redirect => write_and_close(
                 stream,
@@ -408,14 +412,14 @@ impl MockReplicaHandler {
     }
 }
 
-fn number_in(path: &str, name: &str) -> u64 {
+fn parse_number_after(path: &str, name: &str) -> u64 {
     let text = path.split(name).nth(1).unwrap_or_default();
     let digits: String = text.chars().take_while(char::is_ascii_digit).collect();
     digits.parse().unwrap_or_default()
 }
 
 /// Writes an HTTP response with a JSON body.
-pub(crate) fn json(stream: &mut TcpStream, status: &str, body: &str) -> io::Result<()> {
+pub(crate) fn write_json_response(stream: &mut TcpStream, status: &str, body: &str) -> io::Result<()> {
     let length = body.len();
     let head =
         format!("HTTP/1.1 {status}\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n\r\n");
@@ -460,7 +464,7 @@ pub(crate) fn read_request(stream: &mut TcpStream) -> io::Result<Option<MockHttp
         bytes.extend_from_slice(&some[..count]);
     };
     let head = String::from_utf8_lossy(&bytes[..end]).to_ascii_lowercase();
-    let length = usize::try_from(number_in(&head, "content-length: ")).unwrap_or_default();
+    let length = usize::try_from(parse_number_after(&head, "content-length: ")).unwrap_or_default();
     let mut body = bytes.split_off(end);
     let already = body.len();
     body.resize(length.max(already), 0);

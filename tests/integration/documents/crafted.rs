@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha512};
 use std::{fs, path::Path};
 
-use super::verifiers::{VerifierInput, assert_all, library_accepts, run_python};
-use crate::harness::fixture::{cluster_of, plan, replica_keys, root, signed_root};
+use super::verifiers::{VerifierInput, assert_all_verifiers_return, library_accepts, run_python};
+use crate::harness::fixture::{cluster_id, plan, replica_keys, root, signed_root};
 use quorate_documents::{
     plan::{PLAN_TYPE, Plan},
     root::Root,
@@ -26,21 +26,21 @@ const FILE: &str = "docs/vectors/documents-refused.json";
 /// The non-canonical encodings of small-order points, little-endian: y + p where that fits, and x = 0 with
 /// the sign bit set.
 const NON_CANONICAL_ENCODINGS: [[u8; 32]; 6] = [
-    bytes(0x01, 0x00, 0x80),
-    bytes(0xec, 0xff, 0xff),
-    bytes(0xed, 0xff, 0x7f),
-    bytes(0xed, 0xff, 0xff),
-    bytes(0xee, 0xff, 0x7f),
-    bytes(0xee, 0xff, 0xff),
+    filled_bytes(0x01, 0x00, 0x80),
+    filled_bytes(0xec, 0xff, 0xff),
+    filled_bytes(0xed, 0xff, 0x7f),
+    filled_bytes(0xed, 0xff, 0xff),
+    filled_bytes(0xee, 0xff, 0x7f),
+    filled_bytes(0xee, 0xff, 0xff),
 ];
 
 /// The order of the Ed25519 prime-order group, least significant byte first.
-const ORDER: [u8; 32] = [
+const GROUP_ORDER: [u8; 32] = [
     0xed, 0xd3, 0xf5, 0x5c, 0x1a, 0x63, 0x12, 0x58, 0xd6, 0x9c, 0xf7, 0xa2, 0xde, 0xf9, 0xde, 0x14, 0, 0, 0,
     0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x10,
 ];
 
-const fn bytes(first: u8, middle: u8, last: u8) -> [u8; 32] {
+const fn filled_bytes(first: u8, middle: u8, last: u8) -> [u8; 32] {
     let mut bytes = [middle; 32];
     bytes[0] = first;
     bytes[31] = last;
@@ -80,7 +80,7 @@ fn signature(nonce: [u8; 32], s: [u8; 32]) -> Signature {
 
 /// Returns the plan's envelope with the crafted signature for replica 0 and valid signatures from the other
 /// replicas.
-fn plan_with(plan: &Plan, keyid: Digest, crafted: Signature) -> Vec<u8> {
+fn plan_with_crafted_signature(plan: &Plan, keyid: Digest, crafted: Signature) -> Vec<u8> {
     let body = plan.to_bytes();
     let message = pae(PLAN_TYPE, &body);
     let mut signatures: Vec<_> =
@@ -89,7 +89,7 @@ fn plan_with(plan: &Plan, keyid: Digest, crafted: Signature) -> Vec<u8> {
     Envelope::new(PLAN_TYPE, body, signatures).to_json()
 }
 
-fn text(bytes: Vec<u8>) -> String {
+fn utf8_string(bytes: Vec<u8>) -> String {
     String::from_utf8(bytes).expect("JSON is UTF-8")
 }
 
@@ -105,8 +105,8 @@ fn small_nonces() -> Vec<CraftedVector> {
             let crafted = signature(*nonce, s.to_bytes());
             CraftedVector {
                 what: format!("R is encoding {number} of the points of small order, s = k * a"),
-                root: text(signed_root(&root())),
-                plan: text(plan_with(&plan(), key.id(), crafted)),
+                root: utf8_string(signed_root(&root())),
+                plan: utf8_string(plan_with_crafted_signature(&plan(), key.id(), crafted)),
             }
         })
         .collect()
@@ -121,12 +121,12 @@ fn small_nonces_under_a_mixed_key() -> Vec<CraftedVector> {
     let mut root = root();
     root.replicas[0].ed25519 = Digest::from_bytes(mixed);
     root.replicas[0].keyid = Digest::of(&mixed);
-    let sealed = text(signed_root(&root));
+    let sealed = utf8_string(signed_root(&root));
     let crafted = |nonce_point: &EdwardsPoint| {
         let nonce = nonce_point.compress().to_bytes();
         (0..1000)
             .map(|variation| Plan {
-                cluster: cluster_of(&root),
+                cluster: cluster_id(&root),
                 expires_at: UnixMillis::new(1_900_000 + variation),
                 ..plan()
             })
@@ -134,7 +134,11 @@ fn small_nonces_under_a_mixed_key() -> Vec<CraftedVector> {
                 let k = challenge(&nonce, &mixed, &pae(PLAN_TYPE, &plan.to_bytes()));
                 let holds = -(torsion * k) == *nonce_point;
                 holds.then(|| {
-                    plan_with(&plan, Digest::of(&mixed), signature(nonce, (k * secret_scalar()).to_bytes()))
+                    plan_with_crafted_signature(
+                        &plan,
+                        Digest::of(&mixed),
+                        signature(nonce, (k * secret_scalar()).to_bytes()),
+                    )
                 })
             })
             .expect("one in eight variations satisfies the equation")
@@ -145,7 +149,7 @@ fn small_nonces_under_a_mixed_key() -> Vec<CraftedVector> {
         .map(|(number, point)| CraftedVector {
             what: format!("R is point {number} of small order, under a key with a torsion part"),
             root: sealed.clone(),
-            plan: text(crafted(point)),
+            plan: utf8_string(crafted(point)),
         })
         .collect()
 }
@@ -164,24 +168,24 @@ fn large_scalars() -> Vec<CraftedVector> {
     let mut spellings = vec![
         ("s with its highest bits set", top_bits),
         ("s is all ones", all_bits),
-        ("s is the order", ORDER),
+        ("s is the order", GROUP_ORDER),
     ];
     let mut more = s;
     for what in ["s + L", "s + 2 L", "s + 3 L"] {
-        more = sum(more, ORDER);
+        more = add_little_endian(more, GROUP_ORDER);
         spellings.push((what, more));
     }
     spellings
         .into_iter()
         .map(|(what, s)| CraftedVector {
             what: format!("s is not reduced: {what}"),
-            root: text(signed_root(&root())),
-            plan: text(plan_with(&plan(), key.public().id(), signature(*nonce, s))),
+            root: utf8_string(signed_root(&root())),
+            plan: utf8_string(plan_with_crafted_signature(&plan(), key.public().id(), signature(*nonce, s))),
         })
         .collect()
 }
 
-fn sum(a: [u8; 32], b: [u8; 32]) -> [u8; 32] {
+fn add_little_endian(a: [u8; 32], b: [u8; 32]) -> [u8; 32] {
     let mut carry = 0;
     std::array::from_fn(|index| {
         let digit = u16::from(a[index]) + u16::from(b[index]) + carry;
@@ -195,18 +199,18 @@ fn sum(a: [u8; 32], b: [u8; 32]) -> [u8; 32] {
 fn inadmissible_keys() -> Vec<CraftedVector> {
     let points = EIGHT_TORSION.map(|point| point.compress().to_bytes());
     // No curve point has y = 2. y = p + 3 and y = p + 4 are non-canonical encodings of other points.
-    let others = [bytes(2, 0, 0), bytes(0xf0, 0xff, 0x7f), bytes(0xf1, 0xff, 0x7f)];
+    let others = [filled_bytes(2, 0, 0), filled_bytes(0xf0, 0xff, 0x7f), filled_bytes(0xf1, 0xff, 0x7f)];
     let keys = points.into_iter().chain(NON_CANONICAL_ENCODINGS).chain(others).enumerate();
     keys.map(|(number, key)| {
         let mut root: Root = root();
         root.replicas[0].ed25519 = Digest::from_bytes(key);
         root.replicas[0].keyid = Digest::of(&key);
-        let plan = Plan { cluster: cluster_of(&root), ..plan() };
+        let plan = Plan { cluster: cluster_id(&root), ..plan() };
         let signers: &[SecretKey] = &replica_keys()[1..];
         CraftedVector {
             what: format!("inadmissible key {number} of a replica"),
-            root: text(signed_root(&root)),
-            plan: text(crate::harness::fixture::sign_envelope(PLAN_TYPE, plan.to_bytes(), signers)),
+            root: utf8_string(signed_root(&root)),
+            plan: utf8_string(crate::harness::fixture::sign_envelope(PLAN_TYPE, plan.to_bytes(), signers)),
         }
     })
     .collect()
@@ -236,14 +240,18 @@ fn crafted_documents_match_the_committed_vectors_and_all_three_verifiers_reject_
     let cases = committed.cases.into_iter().map(|CraftedVector { what, root, plan }| {
         (what, VerifierInput { root: root.into_bytes(), plan: plan.into_bytes(), head: None })
     });
-    assert_all(false, &cases.collect::<Vec<_>>());
+    assert_all_verifiers_return(false, &cases.collect::<Vec<_>>());
 }
 
 #[test]
 fn the_same_documents_pass_with_valid_signatures() {
     // This shows that the crafted part is the only reason why the documents above are rejected.
     let key = &replica_keys()[0];
-    let good = plan_with(&plan(), key.public().id(), key.sign(&pae(PLAN_TYPE, &plan().to_bytes())));
+    let good = plan_with_crafted_signature(
+        &plan(),
+        key.public().id(),
+        key.sign(&pae(PLAN_TYPE, &plan().to_bytes())),
+    );
     assert!(library_accepts(&VerifierInput { plan: good, head: None, ..VerifierInput::valid() }));
     let under_a_mixed_key = &small_nonces_under_a_mixed_key()[0];
     let others: Plan = Plan { cluster: Digest::of(&body_of(&under_a_mixed_key.root)), ..plan() };
@@ -261,7 +269,7 @@ fn body_of(envelope: &str) -> Vec<u8> {
 
 /// Python code that loads the functions of the script in `argv[1]` without running it, and tests them on the
 /// vectors.
-const PRIMITIVES: &str = r#"
+const PYTHON_PRIMITIVES_TEST: &str = r#"
 import hashlib, json, sys
 functions = {}
 exec(open(sys.argv[1]).read().split("files, other_roots = ")[0], functions)
@@ -282,7 +290,7 @@ for one in vectors["signatures"]:
 #[test]
 fn the_script_refuses_every_encoding_that_the_formats_list() {
     let vectors = include_str!("../../../docs/vectors/ed25519-refused.json");
-    let reported = run_python(PRIMITIVES, vectors);
+    let reported = run_python(PYTHON_PRIMITIVES_TEST, vectors);
     assert_eq!(reported.lines().count(), 24, "{reported}");
     assert!(reported.lines().all(|line| line == "refused"), "{reported}");
 }

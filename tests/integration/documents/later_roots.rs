@@ -1,7 +1,7 @@
 //! Tests roots of later epochs, with every field that quorate writes.
 
-use super::verifiers::{VerifierInput, assert_all};
-use crate::harness::fixture::{cluster_of, owner_keys, plan, replica_keys, root, sign_envelope, signed_plan};
+use super::verifiers::{VerifierInput, assert_all_verifiers_return};
+use crate::harness::fixture::{cluster_id, owner_keys, plan, replica_keys, root, sign_envelope, signed_plan};
 use quorate_documents::{
     plan::Plan,
     root::{EpochParameters, ROOT_TYPE, RecoveryPoint, Root},
@@ -18,7 +18,7 @@ fn later_root(protocol: Protocol, is_full: bool) -> Root {
         .for_each(|(replica, port)| replica.address = Some(format!("[::1]:{port}")));
     Root {
         v: 2,
-        cluster: cluster_of(&root()),
+        cluster: cluster_id(&root()),
         epoch: Epoch::new(5),
         replicas,
         owners,
@@ -44,7 +44,7 @@ fn later_root(protocol: Protocol, is_full: bool) -> Root {
     }
 }
 
-fn documents(root: &Root, owners: usize, epoch: u64) -> VerifierInput {
+fn signed_documents(root: &Root, owners: usize, epoch: u64) -> VerifierInput {
     let signers: Vec<_> = owner_keys().into_iter().take(owners).chain(replica_keys()).collect();
     let plan = signed_plan(&Plan { epoch: Epoch::new(epoch), ..plan() });
     VerifierInput { root: sign_envelope(ROOT_TYPE, root.to_bytes(), &signers), plan, head: None }
@@ -53,22 +53,27 @@ fn documents(root: &Root, owners: usize, epoch: u64) -> VerifierInput {
 #[test]
 fn every_verifier_reads_every_kind_of_later_root() {
     let kinds = Protocol::ALL.into_iter().flat_map(|protocol| [(protocol, false), (protocol, true)]);
-    assert_all(
+    assert_all_verifiers_return(
         true,
         &Vec::from_iter(
-            kinds.map(|kind| (format!("{kind:?}"), documents(&later_root(kind.0, kind.1), 3, 5))),
+            kinds.map(|kind| (format!("{kind:?}"), signed_documents(&later_root(kind.0, kind.1), 3, 5))),
         ),
     );
     let root = later_root(Protocol::Pbft, false);
-    let refused =
-        [("too few owners", documents(&root, 2, 5)), ("a plan of another epoch", documents(&root, 3, 4))];
-    assert_all(false, &refused.map(|(what, documents)| (what.to_owned(), documents)));
+    let refused = [
+        ("too few owners", signed_documents(&root, 2, 5)),
+        ("a plan of another epoch", signed_documents(&root, 3, 4)),
+    ];
+    assert_all_verifiers_return(false, &refused.map(|(what, documents)| (what.to_owned(), documents)));
     let body = String::from_utf8(root.to_bytes()).expect("JSON is UTF-8");
     let respelled = |from: &str, to: &str| {
         let sealed = sign_envelope(ROOT_TYPE, body.replacen(from, to, 1).into_bytes(), &owner_keys()[..3]);
-        (to.to_owned(), VerifierInput { root: sealed, ..documents(&root, 3, 5) })
+        (to.to_owned(), VerifierInput { root: sealed, ..signed_documents(&root, 3, 5) })
     };
     let defaults = [r#""hotstuff-2""#, r#""pbft","standby":"off""#, r#""pbft","parameters":{}"#];
-    assert_all(false, &defaults.map(|to| respelled(r#""pbft""#, to)));
-    assert_all(true, &[respelled(r#""rules":3,"protocol":"pbft""#, r#""protocol":"pbft", "rules":3"#)]);
+    assert_all_verifiers_return(false, &defaults.map(|to| respelled(r#""pbft""#, to)));
+    assert_all_verifiers_return(
+        true,
+        &[respelled(r#""rules":3,"protocol":"pbft""#, r#""protocol":"pbft", "rules":3"#)],
+    );
 }

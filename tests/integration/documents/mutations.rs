@@ -3,8 +3,8 @@
 
 use super::verifiers::{DocumentFiles, VerifierInput, library_accepts};
 use crate::harness::fixture::{
-    agent_key, cluster_of, committee, head_of, operator_key, plan, receipt, request, root, signed_head,
-    signed_plan, signed_receipt, signed_root, verified_root,
+    agent_key, cluster_id, committee, head_with_plan, operator_key, plan, receipt, request, root,
+    signed_head, signed_plan, signed_receipt, signed_root, verified_root,
 };
 use quorate_documents::{
     certified::Certified,
@@ -28,10 +28,10 @@ struct EnvelopeContent {
 type ByteMutation = fn(&[u8], usize) -> Vec<u8>;
 
 const MUTATIONS: [(&str, ByteMutation); 10] = [
-    ("lowest bit", |bytes, at| flipped(bytes, at, 1)),
-    ("case bit", |bytes, at| flipped(bytes, at, 0x20)),
-    ("highest bit", |bytes, at| flipped(bytes, at, 0x80)),
-    ("all bits", |bytes, at| flipped(bytes, at, 0xff)),
+    ("lowest bit", |bytes, at| flip_bits(bytes, at, 1)),
+    ("case bit", |bytes, at| flip_bits(bytes, at, 0x20)),
+    ("highest bit", |bytes, at| flip_bits(bytes, at, 0x80)),
+    ("all bits", |bytes, at| flip_bits(bytes, at, 0xff)),
     ("left out", |bytes, at| [&bytes[..at], &bytes[at + 1..]].concat()),
     ("twice", |bytes, at| [&bytes[..=at], &bytes[at..]].concat()),
     ("a space before", |bytes, at| [&bytes[..at], b" ", &bytes[at..]].concat()),
@@ -40,7 +40,7 @@ const MUTATIONS: [(&str, ByteMutation); 10] = [
     ("cut off", |bytes, at| bytes[..at].to_vec()),
 ];
 
-fn flipped(bytes: &[u8], at: usize, bits: u8) -> Vec<u8> {
+fn flip_bits(bytes: &[u8], at: usize, bits: u8) -> Vec<u8> {
     let mut changed = bytes.to_vec();
     changed[at] ^= bits;
     changed
@@ -67,7 +67,7 @@ fn envelope_content(envelope: &Envelope, signers: &[KeyId]) -> EnvelopeContent {
 
 /// Returns the number of JSON tokens in an envelope. A space can be inserted before each token, and nowhere
 /// else, without changing the content.
-const fn tokens(signatures: usize) -> usize {
+const fn count_json_tokens(signatures: usize) -> usize {
     // The envelope has three fields of three tokens each, two commas, a list and an object. Each signature is
     // an object with two fields.
     let envelope = 13;
@@ -77,12 +77,12 @@ const fn tokens(signatures: usize) -> usize {
 #[test]
 fn no_byte_mutation_alters_an_accepted_root() {
     let read = |bytes: &[u8]| {
-        let verified = VerifiedRoot::first(bytes).ok()?;
+        let verified = VerifiedRoot::verify_first(bytes).ok()?;
         // Every signature in an accepted envelope has been verified.
         let signers: Vec<_> = verified.envelope().signatures().iter().map(|(id, _)| *id).collect();
         Some(envelope_content(verified.envelope(), &signers))
     };
-    assert_eq!(count_accepted_mutations(&signed_root(&root()), read), tokens(3));
+    assert_eq!(count_accepted_mutations(&signed_root(&root()), read), count_json_tokens(3));
 }
 
 #[test]
@@ -92,7 +92,10 @@ fn no_byte_mutation_alters_an_accepted_head() {
         let verified = Certified::<Head>::verify(bytes, &committee).ok()?;
         Some(envelope_content(verified.envelope(), verified.signers()))
     };
-    assert_eq!(count_accepted_mutations(&signed_head(&head_of(7, Mode::Act, &plan())), read), tokens(3));
+    assert_eq!(
+        count_accepted_mutations(&signed_head(&head_with_plan(7, Mode::Act, &plan())), read),
+        count_json_tokens(3)
+    );
 }
 
 #[test]
@@ -102,17 +105,17 @@ fn no_byte_mutation_alters_an_accepted_plan() {
         let verified = Certified::<Plan>::verify(bytes, &committee).ok()?;
         Some(envelope_content(verified.envelope(), verified.signers()))
     };
-    assert_eq!(count_accepted_mutations(&signed_plan(&plan()), read), tokens(3));
+    assert_eq!(count_accepted_mutations(&signed_plan(&plan()), read), count_json_tokens(3));
 }
 
 #[test]
 fn no_byte_mutation_alters_an_accepted_receipt() {
-    let (agent, cluster) = (agent_key().public(), cluster_of(&root()));
+    let (agent, cluster) = (agent_key().public(), cluster_id(&root()));
     let read = |bytes: &[u8]| {
         let verified = VerifiedReceipt::verify(bytes, &agent, cluster).ok()?;
         Some(envelope_content(verified.envelope(), &[agent.id()]))
     };
-    assert_eq!(count_accepted_mutations(&signed_receipt(&receipt()), read), tokens(1));
+    assert_eq!(count_accepted_mutations(&signed_receipt(&receipt()), read), count_json_tokens(1));
 }
 
 #[test]
@@ -126,19 +129,22 @@ fn no_byte_mutation_alters_an_accepted_operator_request() {
         assert_eq!(verified.digest(), Digest::of(verified.envelope().unverified_body()));
         Some(envelope_content(verified.envelope(), &[verified.operator().key.id()]))
     };
-    assert_eq!(count_accepted_mutations(&request().sign(&operator_key()).to_json(), read), tokens(1));
+    assert_eq!(
+        count_accepted_mutations(&request().sign(&operator_key()).to_json(), read),
+        count_json_tokens(1)
+    );
 }
 
 #[test]
 fn the_python_verifier_agrees_with_the_library_on_mutated_bytes() {
     let good = VerifierInput::valid();
-    let indices: [fn(&mut VerifierInput) -> &mut Vec<u8>; 3] = [
+    let fields: [fn(&mut VerifierInput) -> &mut Vec<u8>; 3] = [
         |documents| &mut documents.root,
         |documents| &mut documents.plan,
         |documents| documents.head.as_mut().expect("it has one"),
     ];
     let mut cases = Vec::new();
-    for place in indices {
+    for place in fields {
         let whole = place(&mut good.clone()).clone();
         // Mutate every third offset. Three and ten are coprime, so all ten mutations are used.
         for at in (0..whole.len()).step_by(3) {

@@ -32,7 +32,7 @@ struct RequestVector {
     envelope: String,
 }
 
-fn text(bytes: Vec<u8>) -> String {
+fn utf8_string(bytes: Vec<u8>) -> String {
     String::from_utf8(bytes).expect("JSON is UTF-8")
 }
 
@@ -46,7 +46,7 @@ fn resume(targets: TargetSelection) -> OperatorRequest {
 }
 
 /// Returns a request to change the policies to `list`, a base64-encoded policy list.
-fn change(list: &str) -> OperatorRequest {
+fn change_policies_request(list: &str) -> OperatorRequest {
     let policies = PolicyList::try_from(list.to_owned()).expect("it is a list");
     request_with_action(OperatorAction::ChangePolicies {
         in_force: Digest::of(b"the policies in force"),
@@ -57,7 +57,7 @@ fn change(list: &str) -> OperatorRequest {
     })
 }
 
-fn well_formed() -> Vec<(&'static str, OperatorRequest)> {
+fn well_formed_requests() -> Vec<(&'static str, OperatorRequest)> {
     let agent = Digest::from_bytes(agent_key().public().to_bytes());
     let (keyid, target) = (agent_key().public().id(), target());
     let all = || TargetSelection::All(AllTargets::All);
@@ -73,7 +73,7 @@ fn well_formed() -> Vec<(&'static str, OperatorRequest)> {
         ("a binding", request_with_action(bind(None))),
         ("a binding in the place of another", request_with_action(bind(Some(keyid)))),
         ("an unbinding", request_with_action(OperatorAction::UnbindAgent { target: target.clone(), keyid })),
-        ("a change that keeps the third policy and the first", change("AgAAAAACAAAAAA==")),
+        ("a change that keeps the third policy and the first", change_policies_request("AgAAAAACAAAAAA==")),
         ("a withdrawal of what was signed for", request_with_action(OperatorAction::WithdrawPolicies {})),
         (
             "an approval",
@@ -93,13 +93,14 @@ fn well_formed() -> Vec<(&'static str, OperatorRequest)> {
 }
 
 /// Returns bodies that are not valid requests, even when the operator signs them.
-fn malformed() -> Vec<(&'static str, String)> {
-    let body = text(resume(TargetSelection::All(AllTargets::All)).to_bytes());
+fn malformed_bodies() -> Vec<(&'static str, String)> {
+    let body = utf8_string(resume(TargetSelection::All(AllTargets::All)).to_bytes());
     let (before, seen) = body.split_once(",\"seen\":{").expect("it has seen stops");
     let (one, other) = seen.split_once(',').expect("two of them");
     let other = other.trim_end_matches('}');
     let with = |seen: String| format!("{before}{seen}}}}}");
-    let with_list = |list| text(change("AAAAAA==").to_bytes()).replace("AAAAAA==", list);
+    let with_list =
+        |list| utf8_string(change_policies_request("AAAAAA==").to_bytes()).replace("AAAAAA==", list);
     vec![
         ("a resume that has seen nothing", with(",\"seen\":{}".to_owned())),
         ("a resume without what it has seen", with(String::new())),
@@ -110,7 +111,7 @@ fn malformed() -> Vec<(&'static str, String)> {
         ("a resume with a negative counter", with(format!(",\"seen\":{{{}}}", one.replace("\":", "\":-")))),
         (
             "a stop that has seen something",
-            text(request().to_bytes()).replace("\"mode\"", "\"seen\":{},\"mode\""),
+            utf8_string(request().to_bytes()).replace("\"mode\"", "\"seen\":{},\"mode\""),
         ),
         ("a change to a list with more behind it", with_list("AAAAAAA=")),
         ("a change to a list in lax base64", with_list("AAAAAA")),
@@ -120,13 +121,14 @@ fn malformed() -> Vec<(&'static str, String)> {
 
 fn generate_vectors() -> RequestVectorFile {
     let key = operator_key();
-    let sealed = |body: Vec<u8>, keys: &[SecretKey]| text(sign_envelope(OPERATOR_REQUEST_TYPE, body, keys));
-    let good = well_formed().into_iter().map(|(what, request)| RequestVector {
+    let sealed =
+        |body: Vec<u8>, keys: &[SecretKey]| utf8_string(sign_envelope(OPERATOR_REQUEST_TYPE, body, keys));
+    let good = well_formed_requests().into_iter().map(|(what, request)| RequestVector {
         what: what.to_owned(),
         well_formed: true,
         envelope: sealed(request.to_bytes(), std::slice::from_ref(&key)),
     });
-    let bad = malformed().into_iter().map(|(what, body)| RequestVector {
+    let bad = malformed_bodies().into_iter().map(|(what, body)| RequestVector {
         what: what.to_owned(),
         well_formed: false,
         envelope: sealed(body.into_bytes(), std::slice::from_ref(&key)),
@@ -140,7 +142,7 @@ fn generate_vectors() -> RequestVectorFile {
         about: "Operators' requests under this root: those of every kind that are well formed (the fold judges them by \
                 the rules FOLD-O2 to FOLD-O18 and FOLD-G1 to FOLD-G6), and others; made by tests/integration/documents/requests.rs"
             .to_owned(),
-        root: text(signed_root(&root())),
+        root: utf8_string(signed_root(&root())),
         cases: good.chain(bad).chain([by_an_owner]).collect(),
     }
 }

@@ -3,10 +3,10 @@
 
 use base64::Engine as _;
 
-use super::verifiers::{DocumentFiles, VerifierInput, assert_all, library_accepts};
+use super::verifiers::{DocumentFiles, VerifierInput, assert_all_verifiers_return, library_accepts};
 use crate::harness::fixture::{
-    agent_key, cluster_of, head_of, operator_key, owner_keys, plan, receipt, replica_keys, request, root,
-    sign_envelope, signed_head, signed_plan, signed_receipt, signed_root, verified_root,
+    agent_key, cluster_id, head_with_plan, operator_key, owner_keys, plan, receipt, replica_keys, request,
+    root, sign_envelope, signed_head, signed_plan, signed_receipt, signed_root, verified_root,
 };
 use quorate_documents::{
     head::{HEAD_TYPE, Mode},
@@ -21,22 +21,22 @@ use quorate_types::{
 
 type Cases = Vec<(String, VerifierInput)>;
 
-fn named<const N: usize>(cases: [(&str, VerifierInput); N]) -> Cases {
+fn to_named_cases<const N: usize>(cases: [(&str, VerifierInput); N]) -> Cases {
     cases.map(|(what, documents)| (what.to_owned(), documents)).into()
 }
 
 /// Returns the valid documents with the plan's envelope replaced.
-fn with_plan(envelope: Vec<u8>) -> VerifierInput {
+fn documents_with_plan(envelope: Vec<u8>) -> VerifierInput {
     VerifierInput { plan: envelope, ..VerifierInput::valid() }
 }
 
 /// Returns a modified root with a matching plan and head, so that only the modification can cause a
 /// rejection.
-fn with_root(change: impl FnOnce(&mut Root)) -> VerifierInput {
+fn documents_with_modified_root(change: impl FnOnce(&mut Root)) -> VerifierInput {
     let mut root = root();
     change(&mut root);
-    let plan = Plan { cluster: cluster_of(&root), ..plan() };
-    let head = signed_head(&head_of(7, Mode::Act, &plan));
+    let plan = Plan { cluster: cluster_id(&root), ..plan() };
+    let head = signed_head(&head_with_plan(7, Mode::Act, &plan));
     VerifierInput { root: signed_root(&root), plan: signed_plan(&plan), head: Some(head) }
 }
 
@@ -47,15 +47,15 @@ fn add_operator(root: &mut Root, name: &str, seed: u8) {
 }
 
 /// Returns the valid documents with `from` replaced by `to` in the plan's envelope.
-fn with_text(from: &str, to: &str) -> VerifierInput {
+fn documents_with_envelope_edit(from: &str, to: &str) -> VerifierInput {
     let text = String::from_utf8(VerifierInput::valid().plan).expect("JSON is UTF-8");
     assert!(text.contains(from), "{from} does not occur in {text}");
-    with_plan(text.replacen(from, to, 1).into_bytes())
+    documents_with_plan(text.replacen(from, to, 1).into_bytes())
 }
 
 /// Returns documents with a quorum-signed plan that has this body, and a head that references it.
-fn with_body(body: Vec<u8>) -> VerifierInput {
-    let mut head = head_of(7, Mode::Act, &plan());
+fn documents_with_plan_body(body: Vec<u8>) -> VerifierInput {
+    let mut head = head_with_plan(7, Mode::Act, &plan());
     head.targets[0].plan = Digest::of(&body);
     VerifierInput {
         plan: sign_envelope(PLAN_TYPE, body, &replica_keys()[..3]),
@@ -64,21 +64,21 @@ fn with_body(body: Vec<u8>) -> VerifierInput {
     }
 }
 
-fn body_text(from: &str, to: &str) -> VerifierInput {
+fn documents_with_body_edit(from: &str, to: &str) -> VerifierInput {
     let text = String::from_utf8(plan().to_bytes()).expect("JSON is UTF-8");
     assert!(text.contains(from), "{from} does not occur in {text}");
-    with_body(text.replacen(from, to, 1).into_bytes())
+    documents_with_plan_body(text.replacen(from, to, 1).into_bytes())
 }
 
 /// Returns documents whose plan body is padded with spaces to `bytes` bytes.
-fn padded(bytes: usize) -> VerifierInput {
+fn documents_with_padded_plan(bytes: usize) -> VerifierInput {
     let mut body = plan().to_bytes();
     body.resize(bytes, b' ');
-    with_body(body)
+    documents_with_plan_body(body)
 }
 
 /// Returns the string value of the first occurrence of `field` in the valid plan's envelope.
-fn value_of(field: &str) -> String {
+fn envelope_field(field: &str) -> String {
     let text = String::from_utf8(VerifierInput::valid().plan).expect("JSON is UTF-8");
     let start = text.find(&format!("\"{field}\":\"")).expect("it has the field") + field.len() + 4;
     let end = text[start..].find('"').expect("the string ends") + start;
@@ -88,22 +88,28 @@ fn value_of(field: &str) -> String {
 #[test]
 fn everything_that_is_well_formed_passes() {
     let text = String::from_utf8(VerifierInput::valid().plan).expect("JSON is UTF-8");
-    let (payload, kind) = (value_of("payload"), value_of("payloadType"));
+    let (payload, kind) = (envelope_field("payload"), envelope_field("payloadType"));
     let fields = format!("\"payload\":\"{payload}\",\"payloadType\":\"{kind}\"");
     let swapped = format!("\"payloadType\":\"{kind}\",\"payload\":\"{payload}\"");
-    assert_all(
+    assert_all_verifiers_return(
         true,
-        &named([
+        &to_named_cases([
             ("as made", VerifierInput::valid()),
             ("without a head", VerifierInput { head: None, ..VerifierInput::valid() }),
-            ("all replicas signed", with_plan(sign_envelope(PLAN_TYPE, plan().to_bytes(), &replica_keys()))),
-            ("fields in another order", with_text(&fields, &swapped)),
-            ("spaces between", with_plan(text.replace(',', " ,\n\t").into_bytes())),
-            ("letters as escapes in an envelope", with_text("payloadType", "payload\\u0054ype")),
-            ("letters as escapes in a body", body_text("\"seq\"", "\"s\\u0065q\"")),
-            ("a verification without a bound", body_text("\"at_most\"", "\"ended\"")),
-            ("a reason of an expression", body_text("\"threshold\"", "\"expression\"")),
-            ("a body of the largest size", padded(MAX_DOCUMENT_BYTES)),
+            (
+                "all replicas signed",
+                documents_with_plan(sign_envelope(PLAN_TYPE, plan().to_bytes(), &replica_keys())),
+            ),
+            ("fields in another order", documents_with_envelope_edit(&fields, &swapped)),
+            ("spaces between", documents_with_plan(text.replace(',', " ,\n\t").into_bytes())),
+            (
+                "letters as escapes in an envelope",
+                documents_with_envelope_edit("payloadType", "payload\\u0054ype"),
+            ),
+            ("letters as escapes in a body", documents_with_body_edit("\"seq\"", "\"s\\u0065q\"")),
+            ("a verification without a bound", documents_with_body_edit("\"at_most\"", "\"ended\"")),
+            ("a reason of an expression", documents_with_body_edit("\"threshold\"", "\"expression\"")),
+            ("a body of the largest size", documents_with_padded_plan(MAX_DOCUMENT_BYTES)),
         ]),
     );
 }
@@ -126,16 +132,17 @@ fn signatures_as_text() -> (String, String) {
 fn too_few_wrong_or_repeated_signers_are_refused() {
     let keys = replica_keys();
     let message = pae(PLAN_TYPE, &plan().to_bytes());
-    let by = |signers: &[SecretKey]| with_plan(sign_envelope(PLAN_TYPE, plan().to_bytes(), signers));
+    let by =
+        |signers: &[SecretKey]| documents_with_plan(sign_envelope(PLAN_TYPE, plan().to_bytes(), signers));
     let signatures = |pairs: Vec<(Digest, Signature)>| {
-        with_plan(Envelope::new(PLAN_TYPE, plan().to_bytes(), pairs).to_json())
+        documents_with_plan(Envelope::new(PLAN_TYPE, plan().to_bytes(), pairs).to_json())
     };
     let signed = |key: &SecretKey| (key.public().id(), key.sign(&message));
     let stranger = SecretKey::from_seed(&[99; 32]);
     let (first, reversed) = signatures_as_text();
-    assert_all(
+    assert_all_verifiers_return(
         false,
-        &named([
+        &to_named_cases([
             ("a quorum minus one", by(&keys[..2])),
             ("one", by(&keys[..1])),
             ("none", by(&[])),
@@ -146,7 +153,7 @@ fn too_few_wrong_or_repeated_signers_are_refused() {
             ),
             ("a quorum and a stranger", by(&[&keys[..3], std::slice::from_ref(&stranger)].concat())),
             ("more than n signatures", by(&[&keys[..], &[stranger]].concat())),
-            ("one signer twice", with_text(&first, &format!("{first},{first}"))),
+            ("one signer twice", documents_with_envelope_edit(&first, &format!("{first},{first}"))),
             (
                 "one key under a second id",
                 signatures(vec![
@@ -172,7 +179,7 @@ fn too_few_wrong_or_repeated_signers_are_refused() {
                     (keys[3].public().id(), keys[0].sign(&message)),
                 ]),
             ),
-            ("signatures out of order", with_plan(reversed.into_bytes())),
+            ("signatures out of order", documents_with_plan(reversed.into_bytes())),
             (
                 "a signature of the body alone",
                 signatures(
@@ -193,36 +200,36 @@ fn too_few_wrong_or_repeated_signers_are_refused() {
 
 #[test]
 fn another_cluster_epoch_type_or_plan_is_refused() {
-    let of = |plan: Plan| with_body(plan.to_bytes());
+    let of = |plan: Plan| documents_with_plan_body(plan.to_bytes());
     let good = VerifierInput::valid();
     let head = good.head.clone().expect("it has one");
     let other_plan = Plan { desired: quorate_documents::plan::DesiredState::Slots { slots: 5 }, ..plan() };
-    let kind = value_of("payloadType");
-    assert_all(
+    let kind = envelope_field("payloadType");
+    assert_all_verifiers_return(
         false,
-        &named([
+        &to_named_cases([
             ("another cluster", of(Plan { cluster: Digest::of(b"other"), ..plan() })),
             ("another epoch", of(Plan { epoch: Epoch::new(2), ..plan() })),
             ("epoch zero", of(Plan { epoch: Epoch::new(0), ..plan() })),
             ("another version", of(Plan { v: 2, ..plan() })),
-            ("a head as a plan", with_plan(head.clone())),
+            ("a head as a plan", documents_with_plan(head.clone())),
             ("a plan as a head", VerifierInput { head: Some(good.plan.clone()), ..good.clone() }),
             ("a plan as a root", VerifierInput { root: good.plan.clone(), ..good.clone() }),
-            ("a receipt as a plan", with_plan(signed_receipt(&receipt()))),
+            ("a receipt as a plan", documents_with_plan(signed_receipt(&receipt()))),
             (
                 "a receipt that replicas signed",
-                with_plan(sign_envelope(RECEIPT_TYPE, receipt().to_bytes(), &replica_keys())),
+                documents_with_plan(sign_envelope(RECEIPT_TYPE, receipt().to_bytes(), &replica_keys())),
             ),
             (
                 "a receipt's body as a plan",
-                with_plan(sign_envelope(PLAN_TYPE, receipt().to_bytes(), &replica_keys())),
+                documents_with_plan(sign_envelope(PLAN_TYPE, receipt().to_bytes(), &replica_keys())),
             ),
-            ("the type in capitals", with_text(&kind, &kind.to_uppercase())),
-            ("the type with a parameter", with_text(&kind, &format!("{kind};v=1"))),
+            ("the type in capitals", documents_with_envelope_edit(&kind, &kind.to_uppercase())),
+            ("the type with a parameter", documents_with_envelope_edit(&kind, &format!("{kind};v=1"))),
             (
                 "the head of another plan",
                 VerifierInput {
-                    head: Some(signed_head(&head_of(7, Mode::Act, &other_plan))),
+                    head: Some(signed_head(&head_with_plan(7, Mode::Act, &other_plan))),
                     ..good.clone()
                 },
             ),
@@ -243,7 +250,7 @@ fn another_cluster_epoch_type_or_plan_is_refused() {
 
 #[test]
 fn non_canonical_envelope_encodings_are_rejected() {
-    let (payload, sig, keyid) = (value_of("payload"), value_of("sig"), value_of("keyid"));
+    let (payload, sig, keyid) = (envelope_field("payload"), envelope_field("sig"), envelope_field("keyid"));
     let engine = base64::engine::general_purpose::STANDARD;
     let signature = engine.decode(&sig).expect("it is base64");
     // The base64 of a 64-byte signature ends in a group of two characters. The last one has four unused bits.
@@ -253,36 +260,45 @@ fn non_canonical_envelope_encodings_are_rejected() {
     let trailing_bits = format!("{}{}==", &sig[..sig.len() - 3], next(last));
     let other_alphabet = |text: &str| text.replace('+', "-").replace('/', "_");
     assert_ne!(other_alphabet(&sig), sig, "another seed is needed");
-    assert_all(
+    assert_all_verifiers_return(
         false,
-        &named([
-            ("no padding", with_text(&sig, sig.trim_end_matches('='))),
-            ("more padding", with_text(&sig, &format!("{sig}===="))),
-            ("trailing bits", with_text(&sig, &trailing_bits)),
-            ("the alphabet of URLs", with_text(&sig, &other_alphabet(&sig))),
+        &to_named_cases([
+            ("no padding", documents_with_envelope_edit(&sig, sig.trim_end_matches('='))),
+            ("more padding", documents_with_envelope_edit(&sig, &format!("{sig}===="))),
+            ("trailing bits", documents_with_envelope_edit(&sig, &trailing_bits)),
+            ("the alphabet of URLs", documents_with_envelope_edit(&sig, &other_alphabet(&sig))),
             (
                 "a line break in base64",
-                with_text(&payload, &format!("{}\\n{}", &payload[..64], &payload[64..])),
+                documents_with_envelope_edit(&payload, &format!("{}\\n{}", &payload[..64], &payload[64..])),
             ),
-            ("a space in base64", with_text(&payload, &format!("{payload} "))),
-            ("63 bytes of signature", with_text(&sig, &engine.encode(&signature[..63]))),
-            ("65 bytes of signature", with_text(&sig, &engine.encode([&signature[..], &[0]].concat()))),
-            ("no signature bytes", with_text(&sig, "")),
-            ("a keyid in capitals", with_text(&keyid, &keyid.to_uppercase())),
-            ("a keyid with a space", with_text(&keyid, &format!("{keyid} "))),
-            ("half a keyid", with_text(&keyid, &keyid[..32])),
-            ("an unknown field", with_text("{\"payload\"", "{\"more\":1,\"payload\"")),
-            ("an unknown field of a signature", with_text("{\"keyid\"", "{\"more\":1,\"keyid\"")),
-            ("a field twice", with_text("{\"payload\"", "{\"payload\":\"\",\"payload\"")),
+            ("a space in base64", documents_with_envelope_edit(&payload, &format!("{payload} "))),
+            ("63 bytes of signature", documents_with_envelope_edit(&sig, &engine.encode(&signature[..63]))),
+            (
+                "65 bytes of signature",
+                documents_with_envelope_edit(&sig, &engine.encode([&signature[..], &[0]].concat())),
+            ),
+            ("no signature bytes", documents_with_envelope_edit(&sig, "")),
+            ("a keyid in capitals", documents_with_envelope_edit(&keyid, &keyid.to_uppercase())),
+            ("a keyid with a space", documents_with_envelope_edit(&keyid, &format!("{keyid} "))),
+            ("half a keyid", documents_with_envelope_edit(&keyid, &keyid[..32])),
+            ("an unknown field", documents_with_envelope_edit("{\"payload\"", "{\"more\":1,\"payload\"")),
+            (
+                "an unknown field of a signature",
+                documents_with_envelope_edit("{\"keyid\"", "{\"more\":1,\"keyid\""),
+            ),
+            ("a field twice", documents_with_envelope_edit("{\"payload\"", "{\"payload\":\"\",\"payload\"")),
             (
                 "a field twice, spelled with an escape",
-                with_text("{\"payload\"", "{\"payl\\u006fad\":\"\",\"payload\""),
+                documents_with_envelope_edit("{\"payload\"", "{\"payl\\u006fad\":\"\",\"payload\""),
             ),
-            ("a keyid twice in a signature", with_text("{\"keyid\"", "{\"keyid\":\"\",\"keyid\"")),
-            ("a missing field", with_text("\"payloadType\"", "\"payloadtype\"")),
+            (
+                "a keyid twice in a signature",
+                documents_with_envelope_edit("{\"keyid\"", "{\"keyid\":\"\",\"keyid\""),
+            ),
+            ("a missing field", documents_with_envelope_edit("\"payloadType\"", "\"payloadtype\"")),
             (
                 "null signatures",
-                with_plan(
+                documents_with_plan(
                     format!(
                         "{{\"payload\":\"{payload}\",\"payloadType\":\"{PLAN_TYPE}\",\"signatures\":null}}"
                     )
@@ -291,19 +307,27 @@ fn non_canonical_envelope_encodings_are_rejected() {
             ),
             (
                 "an array for the envelope",
-                with_plan(format!("[\"{payload}\",\"{PLAN_TYPE}\",[]]").into_bytes()),
+                documents_with_plan(format!("[\"{payload}\",\"{PLAN_TYPE}\",[]]").into_bytes()),
             ),
-            ("two values", with_plan([VerifierInput::valid().plan, VerifierInput::valid().plan].concat())),
-            ("nothing", with_plan(Vec::new())),
-            ("bytes that are not UTF-8", with_plan([VerifierInput::valid().plan, vec![0xff]].concat())),
+            (
+                "two values",
+                documents_with_plan([VerifierInput::valid().plan, VerifierInput::valid().plan].concat()),
+            ),
+            ("nothing", documents_with_plan(Vec::new())),
+            (
+                "bytes that are not UTF-8",
+                documents_with_plan([VerifierInput::valid().plan, vec![0xff]].concat()),
+            ),
         ]),
     );
 }
 
 #[test]
 fn a_byte_order_mark_belongs_to_a_file_and_not_to_its_envelope() {
-    let (mut files, saved) =
-        (DocumentFiles::new(), with_plan([b"\xef\xbb\xbf".to_vec(), VerifierInput::valid().plan].concat()));
+    let (mut files, saved) = (
+        DocumentFiles::new(),
+        documents_with_plan([b"\xef\xbb\xbf".to_vec(), VerifierInput::valid().plan].concat()),
+    );
     assert_eq!(
         (library_accepts(&saved), files.cli_accepts(&saved), files.python_accepts(&[saved])),
         (false, true, vec![true])
@@ -311,63 +335,92 @@ fn a_byte_order_mark_belongs_to_a_file_and_not_to_its_envelope() {
 }
 
 #[test]
-fn malformed_bodies_and_roots_are_rejected_even_if_signed() {
-    assert_all(
+fn malformed_bodies_are_rejected_even_if_signed() {
+    assert_all_verifiers_return(
         false,
-        &named([
-            ("an unknown field", body_text("{\"v\":1", "{\"more\":1,\"v\":1")),
-            ("an unknown field inside", body_text("\"min\":1", "\"min\":1,\"more\":1")),
-            ("a field twice", body_text("\"seq\":37", "\"seq\":37,\"seq\":37")),
-            ("a field twice, spelled with an escape", body_text("\"seq\":37", "\"seq\":37,\"s\\u0065q\":37")),
-            ("a float", body_text("\"seq\":37", "\"seq\":37.0")),
-            ("an exponent", body_text("\"seq\":37", "\"seq\":37e0")),
-            ("a leading zero", body_text("\"seq\":37", "\"seq\":037")),
-            ("a plus sign", body_text("\"seq\":37", "\"seq\":+37")),
-            ("true", body_text("\"seq\":37", "\"seq\":true")),
-            ("null", body_text("\"seq\":37", "\"seq\":null")),
-            ("something behind", with_body([plan().to_bytes(), b"{}".to_vec()].concat())),
-            ("no JSON", with_body(b"plan".to_vec())),
-            ("no owner's threshold", with_root(|root| root.owner_threshold = 0)),
-            ("a threshold above the owners", with_root(|root| root.owner_threshold = 5)),
-            ("two operators of one name", with_root(|root| add_operator(root, "ana", 81))),
-            ("an operator's key twice", with_root(|root| add_operator(root, "bea", 31))),
-            ("an operator with a replica's key", with_root(|root| add_operator(root, "bea", 1))),
-            ("an operator with an owner's key", with_root(|root| add_operator(root, "bea", 11))),
-            ("an operator without a name", with_root(|root| add_operator(root, "", 81))),
-            ("an operator with a name of two lines", with_root(|root| add_operator(root, "b\n", 81))),
+        &to_named_cases([
+            ("an unknown field", documents_with_body_edit("{\"v\":1", "{\"more\":1,\"v\":1")),
+            ("an unknown field inside", documents_with_body_edit("\"min\":1", "\"min\":1,\"more\":1")),
+            ("a field twice", documents_with_body_edit("\"seq\":37", "\"seq\":37,\"seq\":37")),
+            (
+                "a field twice, spelled with an escape",
+                documents_with_body_edit("\"seq\":37", "\"seq\":37,\"s\\u0065q\":37"),
+            ),
+            ("a float", documents_with_body_edit("\"seq\":37", "\"seq\":37.0")),
+            ("an exponent", documents_with_body_edit("\"seq\":37", "\"seq\":37e0")),
+            ("a leading zero", documents_with_body_edit("\"seq\":37", "\"seq\":037")),
+            ("a plus sign", documents_with_body_edit("\"seq\":37", "\"seq\":+37")),
+            ("true", documents_with_body_edit("\"seq\":37", "\"seq\":true")),
+            ("null", documents_with_body_edit("\"seq\":37", "\"seq\":null")),
+            ("something behind", documents_with_plan_body([plan().to_bytes(), b"{}".to_vec()].concat())),
+            ("no JSON", documents_with_plan_body(b"plan".to_vec())),
+        ]),
+    );
+}
+
+#[test]
+fn malformed_roots_and_oversized_documents_are_rejected_even_if_signed() {
+    assert_all_verifiers_return(
+        false,
+        &to_named_cases([
+            ("no owner's threshold", documents_with_modified_root(|root| root.owner_threshold = 0)),
+            ("a threshold above the owners", documents_with_modified_root(|root| root.owner_threshold = 5)),
+            ("two operators of one name", documents_with_modified_root(|root| add_operator(root, "ana", 81))),
+            ("an operator's key twice", documents_with_modified_root(|root| add_operator(root, "bea", 31))),
+            (
+                "an operator with a replica's key",
+                documents_with_modified_root(|root| add_operator(root, "bea", 1)),
+            ),
+            (
+                "an operator with an owner's key",
+                documents_with_modified_root(|root| add_operator(root, "bea", 11)),
+            ),
+            ("an operator without a name", documents_with_modified_root(|root| add_operator(root, "", 81))),
+            (
+                "an operator with a name of two lines",
+                documents_with_modified_root(|root| add_operator(root, "b\n", 81)),
+            ),
             (
                 "an operator without an owner",
-                with_root(|root| root.operators[0].owner = "owner-9".to_owned()),
+                documents_with_modified_root(|root| root.operators[0].owner = "owner-9".to_owned()),
             ),
-            ("an operator's key of small order", with_root(|root| root.operators[0].ed25519 = Digest::ZERO)),
+            (
+                "an operator's key of small order",
+                documents_with_modified_root(|root| root.operators[0].ed25519 = Digest::ZERO),
+            ),
             (
                 "65 operators",
-                with_root(|root| (100..164).for_each(|seed| add_operator(root, &format!("o{seed}"), seed))),
+                documents_with_modified_root(|root| {
+                    (100..164).for_each(|seed| add_operator(root, &format!("o{seed}"), seed));
+                }),
             ),
             (
                 "one replica's key twice",
-                with_root(|root| root.replicas[1].ed25519 = root.replicas[0].ed25519),
+                documents_with_modified_root(|root| root.replicas[1].ed25519 = root.replicas[0].ed25519),
             ),
-            ("one replica twice", with_root(|root| root.replicas[1] = root.replicas[0].clone())),
+            (
+                "one replica twice",
+                documents_with_modified_root(|root| root.replicas[1] = root.replicas[0].clone()),
+            ),
             (
                 "one key under two ids",
-                with_root(|root| {
+                documents_with_modified_root(|root| {
                     root.replicas[1].ed25519 = root.replicas[0].ed25519;
                     root.replicas[1].keyid = Digest::of(b"second");
                 }),
             ),
             (
                 "an owner's key as a replica's",
-                with_root(|root| {
+                documents_with_modified_root(|root| {
                     root.replicas[0].ed25519 = root.owners[0].ed25519;
                     root.replicas[0].keyid = Digest::of(root.owners[0].ed25519.as_bytes());
                 }),
             ),
-            ("epoch 2 as the first", with_root(|root| root.epoch = Epoch::new(2))),
-            ("a body of one byte too many", padded(MAX_DOCUMENT_BYTES + 1)),
+            ("epoch 2 as the first", documents_with_modified_root(|root| root.epoch = Epoch::new(2))),
+            ("a body of one byte too many", documents_with_padded_plan(MAX_DOCUMENT_BYTES + 1)),
             (
                 "an envelope of one byte too many",
-                with_plan({
+                documents_with_plan({
                     let mut envelope = VerifierInput::valid().plan;
                     envelope.resize(MAX_ENVELOPE_BYTES + 1, b' ');
                     envelope
@@ -379,7 +432,7 @@ fn malformed_bodies_and_roots_are_rejected_even_if_signed() {
 
 #[test]
 fn receipts_of_other_agents_clusters_types_and_sizes_are_refused() {
-    let (key, cluster) = (agent_key(), cluster_of(&root()));
+    let (key, cluster) = (agent_key(), cluster_id(&root()));
     let verify = |envelope: &[u8]| VerifiedReceipt::verify(envelope, &key.public(), cluster).is_ok();
     assert!(verify(&signed_receipt(&receipt())));
     let body = receipt().to_bytes();

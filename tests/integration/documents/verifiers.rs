@@ -10,7 +10,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::harness::fixture::{head_of, plan, root, signed_head, signed_plan, signed_root};
+use crate::harness::fixture::{head_with_plan, plan, root, signed_head, signed_plan, signed_root};
 use quorate_documents::head::Mode;
 use quorate_execute::offline::verify_documents;
 
@@ -28,7 +28,7 @@ impl VerifierInput {
         Self {
             root: signed_root(&root()),
             plan: signed_plan(&plan()),
-            head: Some(signed_head(&head_of(7, Mode::Act, &plan()))),
+            head: Some(signed_head(&head_with_plan(7, Mode::Act, &plan()))),
         }
     }
 }
@@ -155,7 +155,7 @@ pub(crate) fn run_python(code: &str, input: &str) -> String {
 }
 
 /// Asserts that all three verifiers return the `expected` verdict for every case.
-pub(crate) fn assert_all(expected: bool, cases: &[(String, VerifierInput)]) {
+pub(crate) fn assert_all_verifiers_return(expected: bool, cases: &[(String, VerifierInput)]) {
     let mut files = DocumentFiles::new();
     let documents: Vec<VerifierInput> = cases.iter().map(|(_, documents)| documents.clone()).collect();
     let python = files.python_accepts(&documents);

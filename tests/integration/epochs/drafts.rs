@@ -16,7 +16,7 @@ fn create_cluster(http: &str) -> tempfile::TempDir {
 }
 
 /// Runs a command that must fail with this code, and returns its error.
-fn fails(home: &Path, code: i32, command: &str) -> String {
+fn run_expecting_failure(home: &Path, code: i32, command: &str) -> String {
     let done = quorate().current_dir(home).args(command.split(' ')).output().expect("the binary starts");
     let error = String::from_utf8_lossy(&done.stderr).into_owned();
     assert_eq!(done.status.code(), Some(code), "{command}: {error}");
@@ -51,23 +51,28 @@ fn a_root_that_cannot_work_is_not_signed() {
     let home = create_cluster("0.0.0.0");
     let (home, propose) = (home.path(), "cluster propose next.toml --after c/root.json");
     let twice = format!("init --dir d --policy {POLICY} --replica a:1=localhost:2 --replica A:1=localhost:3");
-    assert!(fails(home, 2, &twice).contains("same address"));
-    assert!(fails(home, 2, &twice.replace("A:1", "10.0.0.256:1")).contains("is not HOST:PORT"));
+    assert!(run_expecting_failure(home, 2, &twice).contains("same address"));
+    assert!(
+        run_expecting_failure(home, 2, &twice.replace("A:1", "10.0.0.256:1")).contains("is not HOST:PORT")
+    );
 
     fs::copy(home.join("c/root.json"), home.join("alone.json")).expect("the directory is writable");
-    assert!(fails(home, 78, "cluster propose other.toml --after alone.json").contains("to its HOST:PORT"));
+    assert!(
+        run_expecting_failure(home, 78, "cluster propose other.toml --after alone.json")
+            .contains("to its HOST:PORT")
+    );
 
     run_in(home, &[], propose);
     let (file, sound) =
         (home.join("next.toml"), fs::read_to_string(home.join("next.toml")).expect("it is there"));
     edit(&file, |draft| draft.replace("r3.example", "r0.example"));
-    assert!(fails(home, 78, propose).contains("same address, r0.example.invalid:7100"));
+    assert!(run_expecting_failure(home, 78, propose).contains("same address, r0.example.invalid:7100"));
 
     let respelled = sound
         .replace("r2.example.invalid", "localhost")
         .replace("r3.example.invalid:", "[::ffff:127.0.0.1]:0");
     edit(&file, |_| respelled);
-    assert!(fails(home, 78, propose).contains("same address"));
+    assert!(run_expecting_failure(home, 78, propose).contains("same address"));
     edit(&file, |_| sound.replace("r3.example", "r9.example"));
     assert!(
         run_in(home, &[], propose)
@@ -80,7 +85,7 @@ fn a_root_that_cannot_work_is_not_signed() {
     let fingerprint =
         output.rsplit(": ").next().expect("the fingerprint is printed last").trim().replace(' ', "");
     let flags = format!("--after c/root.json --owner-key c/owners/owner-0.key --fingerprint {fingerprint}");
-    fails(home, 4, &format!("cluster sign next.toml --root root-2.json {flags}"));
+    run_expecting_failure(home, 4, &format!("cluster sign next.toml --root root-2.json {flags}"));
     assert!(!home.join("root-2.json").exists());
 }
 

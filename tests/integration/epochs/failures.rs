@@ -4,8 +4,8 @@
 use std::{fs, process::Command};
 
 use super::{
-    EpochChangeFiles, Height, ManualCluster, move_to, poll, run_with_replicas, start_loaded_cluster,
-    submit_to, wait_for_epoch,
+    EpochChangeFiles, Height, ManualCluster, move_to_epoch, poll, run_with_replicas, sign_and_submit_to,
+    start_loaded_cluster, wait_for_epoch,
 };
 use crate::harness::{
     fixture::sign_envelope,
@@ -20,10 +20,10 @@ use quorate_types::{Digest, Epoch};
 
 /// Starts a replica that must refuse to run, and returns its log.
 fn start_expecting_refusal(cluster: &mut ManualCluster, index: usize) -> String {
-    fs::write(cluster.log(index, "log"), "").expect("the directory is writable");
+    fs::write(cluster.log_path(index, "log"), "").expect("the directory is writable");
     cluster.start_without_waiting(index);
     let ended = poll(|| cluster.exit_status(index)).expect("the replica exits by itself");
-    let log = fs::read_to_string(cluster.log(index, "log")).expect("it was written");
+    let log = fs::read_to_string(cluster.log_path(index, "log")).expect("it was written");
     assert_eq!(ended.code(), Some(4), "{log}");
     log
 }
@@ -38,7 +38,7 @@ fn documented_backup_files() -> Vec<String> {
 #[test]
 fn a_replica_restored_as_documented_votes_again_and_a_missing_journal_is_refused() {
     let (mut cluster, _engine) = start_loaded_cluster();
-    move_to(&cluster, 2, "pbft");
+    move_to_epoch(&cluster, 2, "pbft");
     cluster.wait_for_checkpoints(3, 1);
     cluster.kill(3);
     let (home, backup) = (cluster.layout.replica(3), cluster.directory.path().join("backup"));
@@ -81,7 +81,7 @@ fn a_removed_replica_serves_its_final_checkpoint_across_restarts_until_the_next_
     );
     cluster.kill(2);
     assert!(
-        submit_to(&cluster.http, &cluster, &change)
+        sign_and_submit_to(&cluster.http, &cluster, &change)
             .wait()
             .expect("the child process can be awaited")
             .success()

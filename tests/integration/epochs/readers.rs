@@ -4,7 +4,7 @@
 use std::{fs, path::Path, process::Command};
 
 use super::{
-    BACKLOG, ManualCluster, TARGET, Value, http, move_to, poll, quorate, run_with_replicas,
+    BACKLOG, ManualCluster, TARGET, Value, http, move_to_epoch, poll, quorate, run_with_replicas,
     start_loaded_cluster,
 };
 use crate::harness::{fixture::sign_envelope, journal};
@@ -18,7 +18,7 @@ use quorate_types::{Digest, Evidence, SecretKey, SignedStatement, TargetId, Unix
 
 /// Three sets of command-line arguments for a chain of three roots. Each set pins a different root as
 /// trusted, and passes the other two in a different order.
-const CHAINS: [&str; 3] = [
+const ROOT_CHAIN_ARGUMENTS: [&str; 3] = [
     "root.json --next-root root-2.json --next-root root-3.json",
     "root-2.json --next-root root-3.json --next-root root.json",
     "root-3.json --next-root root.json --next-root root-2.json",
@@ -54,7 +54,7 @@ fn save_documents(cluster: &ManualCluster, epoch: u64, before: Option<&Value>) -
 }
 
 /// Returns the exit codes of all offline verifiers for the documents of an epoch.
-fn verdicts(home: &Path, epoch: u64, roots: &str) -> Vec<Option<i32>> {
+fn verifier_exit_codes(home: &Path, epoch: u64, roots: &str) -> Vec<Option<i32>> {
     let commands = ["verify --plan plan", "replica verify case", "evidence verify evidence"].map(|words| {
         let mut command = quorate();
         command.args(format!("{words}-{epoch}.json --root {roots}").split(' '));
@@ -70,8 +70,8 @@ fn verdicts(home: &Path, epoch: u64, roots: &str) -> Vec<Option<i32>> {
 /// Writes a root of epoch 2 that only its own new owner has signed.
 fn forge_second_root(cluster: &ManualCluster) {
     let file = |name: &str| cluster.directory.path().join(name);
-    let genuine =
-        VerifiedRoot::pinned(&fs::read(file("root-2.json")).expect("it is there")).expect("it is signed");
+    let genuine = VerifiedRoot::verify_pinned(&fs::read(file("root-2.json")).expect("it is there"))
+        .expect("it is signed");
     let (mut root, key) = (genuine.root().clone(), SecretKey::from_seed(&[9; 32]));
     (root.owners[0].ed25519, root.owner_threshold) = (Digest::from_bytes(key.public().to_bytes()), 1);
     fs::write(file("forged.json"), sign_envelope(ROOT_TYPE, root.to_bytes(), &[key]))
@@ -108,24 +108,24 @@ fn every_reader_follows_the_chain_of_roots_into_the_third_epoch() {
     let home = cluster.directory.path();
     let mut plan = save_documents(&cluster, 1, None);
     for (epoch, protocol) in [(2, "pbft"), (3, "chained-hotstuff")] {
-        move_to(&cluster, epoch, protocol);
+        move_to_epoch(&cluster, epoch, protocol);
         let carried_over = cluster.newest_plan(0).unwrap_or(plan);
         engine.set_backlog(BACKLOG * epoch.cast_signed());
         plan = save_documents(&cluster, epoch, Some(&carried_over));
     }
     for epoch in 1..=3 {
-        CHAINS
-            .iter()
-            .for_each(|roots| assert_eq!(verdicts(home, epoch, roots), [Some(0); 4], "{epoch}, {roots}"));
+        ROOT_CHAIN_ARGUMENTS.iter().for_each(|roots| {
+            assert_eq!(verifier_exit_codes(home, epoch, roots), [Some(0); 4], "{epoch}, {roots}");
+        });
     }
     for (epoch, roots) in [(3, "root.json"), (1, "root-3.json"), (3, "root.json --next-root root-3.json")] {
-        assert_eq!(verdicts(home, epoch, roots), [Some(4); 4], "{epoch}, {roots}");
+        assert_eq!(verifier_exit_codes(home, epoch, roots), [Some(4); 4], "{epoch}, {roots}");
     }
 
     forge_second_root(&cluster);
     let forged = "root.json --next-root forged.json --next-root root-3.json";
     for (epoch, roots) in [(1, "root.json --next-root forged.json"), (3, forged)] {
-        assert_eq!(verdicts(home, epoch, roots), [Some(4); 4], "{epoch}, {roots}");
+        assert_eq!(verifier_exit_codes(home, epoch, roots), [Some(4); 4], "{epoch}, {roots}");
     }
     assert_agent_follows_from_first_root(&cluster);
     assert_every_command_works(&cluster);

@@ -151,7 +151,8 @@ impl DevTestCluster {
         arguments.push(replicas.to_string());
         arguments.extend(port_flags(replicas));
         if !options.policy.is_empty() {
-            arguments.extend(["--policy".to_owned(), policy(directory.path(), &options.policy)]);
+            arguments
+                .extend(["--policy".to_owned(), write_example_policy(directory.path(), &options.policy)]);
         }
         if let Some(url) = &options.otlp_traces {
             arguments.extend(["--otlp-traces".to_owned(), url.clone()]);
@@ -178,11 +179,11 @@ impl DevTestCluster {
     /// Shuts the cluster down gracefully.
     pub(crate) fn shut_down(&mut self) {
         processes::signal(self.dev_pid(), Signal::INT);
-        assert_eq!(self.wait_for_exit().code(), Some(0), "{}", self.text("dev.err"));
+        assert_eq!(self.wait_for_exit().code(), Some(0), "{}", self.read_text("dev.err"));
     }
 
     /// Reads a file in the cluster's directory.
-    pub(crate) fn text(&self, name: &str) -> String {
+    pub(crate) fn read_text(&self, name: &str) -> String {
         fs::read_to_string(self.directory().join(name)).unwrap_or_default()
     }
 
@@ -204,7 +205,7 @@ impl DevTestCluster {
 
     /// Returns the path of a replica's configuration file.
     pub(crate) fn replica_file(&self, index: usize) -> PathBuf {
-        Layout::of(self.directory().to_owned()).replica_config(index)
+        Layout::new(self.directory().to_owned()).replica_config(index)
     }
 
     /// Returns the PID of `quorate dev`.
@@ -222,15 +223,15 @@ impl DevTestCluster {
     /// Waits for `quorate dev` to exit.
     pub(crate) fn wait_for_exit(&mut self) -> ExitStatus {
         let status = poll(|| self.dev.try_wait().expect("the child process can be awaited"));
-        self.require(status, "`quorate dev` to end")
+        self.expect_found(status, "`quorate dev` to end")
     }
 
     /// Polls `look` until it returns a value. Panics on timeout.
     pub(crate) fn eventually<T>(&self, what: &str, look: impl FnMut() -> Option<T>) -> T {
-        self.require(poll(look), what)
+        self.expect_found(poll(look), what)
     }
 
-    fn require<T>(&self, found: Option<T>, what: &str) -> T {
+    fn expect_found<T>(&self, found: Option<T>, what: &str) -> T {
         found.unwrap_or_else(|| {
             let events = fs::read_to_string(self.directory().join("events.jsonl")).unwrap_or_default();
             let newest: Vec<&str> = events.lines().rev().take(12).collect();
@@ -305,7 +306,7 @@ impl DevTestCluster {
             .expect("the replica has a replacement process");
         let (_, mut child) = self.replacements.remove(at);
         let status = poll(|| child.try_wait().expect("the child process can be awaited"));
-        self.require(status, "a replacement process to exit")
+        self.expect_found(status, "a replacement process to exit")
     }
 
     /// Stops all replicas gracefully, so that their journals can be read.
@@ -323,7 +324,7 @@ impl DevTestCluster {
     }
 
     /// Returns the address of a replica's API and ingest endpoint, which is its second port.
-    pub(crate) fn http(&self, index: usize) -> SocketAddr {
+    pub(crate) fn http_address(&self, index: usize) -> SocketAddr {
         let named = self.ready["replicas"][index].as_str().and_then(|url| url.strip_prefix("http://"));
         named.and_then(|address| address.parse().ok()).expect("each replica has an address")
     }
@@ -331,7 +332,7 @@ impl DevTestCluster {
     /// Returns a command that queries all replicas and prints JSON. If an operator index is given, the
     /// command signs with that operator's key.
     pub(crate) fn command(&self, operator: Option<usize>, words: &[&str]) -> Command {
-        let (layout, mut command) = (Layout::of(self.directory().to_owned()), quorate());
+        let (layout, mut command) = (Layout::new(self.directory().to_owned()), quorate());
         command
             .current_dir(self.directory())
             .args(["-o", "jsonl"])
@@ -342,31 +343,33 @@ impl DevTestCluster {
             command.arg("--operator-key").arg(layout.operator_key(operator));
         }
         for index in 0..self.replicas {
-            command.args(["--replica", &format!("http://{}", self.http(index))]);
+            command.args(["--replica", &format!("http://{}", self.http_address(index))]);
         }
         command
     }
 
     /// Starts a mock engine that posts telemetry to all replicas.
-    pub(crate) fn engine(&self) -> telemetry::MockTelemetryEngine {
-        telemetry::MockTelemetryEngine::start((0..self.replicas).map(|index| self.http(index)).collect())
+    pub(crate) fn start_engine(&self) -> telemetry::MockTelemetryEngine {
+        telemetry::MockTelemetryEngine::start(
+            (0..self.replicas).map(|index| self.http_address(index)).collect(),
+        )
     }
 
     /// Returns a replica's status, or `None` if it does not respond.
     pub(crate) fn status(&self, index: usize) -> Option<StatusSnapshot> {
-        serde_json::from_slice(&http::get(self.http(index), "/v1/status")?).ok()
+        serde_json::from_slice(&http::get(self.http_address(index), "/v1/status")?).ok()
     }
 
     /// Returns whether a replica's ingest endpoint accepts a sample with the current time.
     pub(crate) fn accepts_telemetry(&self, index: usize) -> bool {
         let sample = serde_json::json!({"name": "probe", "at_ms": wall_clock(), "value": 1, "kind": "gauge"});
         let body = serde_json::json!({"source": "probe", "samples": [sample]}).to_string();
-        http::post_json(self.http(index), "/v1/samples", body.as_bytes()).is_some()
+        http::post_json(self.http_address(index), "/v1/samples", body.as_bytes()).is_some()
     }
 
     /// Returns the sequence numbers and digests of the target's logged plans, as served by a replica.
     pub(crate) fn plans(&self, index: usize) -> Option<Vec<(u64, Digest)>> {
-        let body = http::get(self.http(index), &format!("/v1/plans?target={TARGET}"))?;
+        let body = http::get(self.http_address(index), &format!("/v1/plans?target={TARGET}"))?;
         let answer: Value = serde_json::from_slice(&body).ok()?;
         let plans = answer["plans"].as_array()?.iter();
         plans
@@ -420,7 +423,7 @@ impl Drop for DevTestCluster {
 }
 
 /// Writes the example policy with the given replacements and returns its path.
-fn policy(directory: &Path, changes: &[(&str, &str)]) -> String {
+fn write_example_policy(directory: &Path, changes: &[(&str, &str)]) -> String {
     let example = include_str!("../../../examples/policies/airflow.toml");
     let text = changes.iter().fold(example.to_owned(), |text, (from, to)| {
         assert!(text.contains(from), "the example policy must contain {from:?}");
@@ -433,7 +436,7 @@ fn policy(directory: &Path, changes: &[(&str, &str)]) -> String {
 
 /// Starts `quorate dev` and waits for its ready file.
 fn start_dev(directory: &Path, arguments: &[String]) -> (Child, Value) {
-    let ready_file = directory.join(READY);
+    let ready_file = directory.join(READY_FILE);
     // Remove any ready file left by an earlier start, which would be mistaken for the new one.
     let _ = fs::remove_file(&ready_file);
     let mut dev = spawn_dev(directory, arguments);
@@ -455,7 +458,7 @@ fn start_dev(directory: &Path, arguments: &[String]) -> (Child, Value) {
 }
 
 /// The file that appears in a cluster's directory once all its processes are running.
-pub(crate) const READY: &str = "ready.json";
+pub(crate) const READY_FILE: &str = "ready.json";
 
 /// Starts `quorate dev` without waiting for anything.
 pub(crate) fn spawn_dev(directory: &Path, arguments: &[String]) -> Child {
@@ -464,7 +467,7 @@ pub(crate) fn spawn_dev(directory: &Path, arguments: &[String]) -> Child {
         .args(["dev", "--data-dir"])
         .arg(directory)
         .arg("--ready-file")
-        .arg(directory.join(READY))
+        .arg(directory.join(READY_FILE))
         .args(arguments)
         .env(END_WITH_PARENT, "1")
         .stdin(Stdio::piped())

@@ -85,7 +85,7 @@ impl TestPostgresServer {
         let postmaster: i32 =
             text.lines().next().and_then(|line| line.parse().ok()).expect("postmaster.pid starts with a PID");
         // Signal the postmaster first, so that it cannot fork new processes in the meantime.
-        for pid in [postmaster].into_iter().chain(children(postmaster)).filter_map(Pid::from_raw) {
+        for pid in [postmaster].into_iter().chain(child_pids(postmaster)).filter_map(Pid::from_raw) {
             // Ignore errors: a session may have exited already.
             let _ = kill_process(pid, signal);
         }
@@ -143,17 +143,17 @@ impl TestPostgresServer {
 
     /// Fills the small tmpfs completely.
     pub(crate) fn fill_disk(&self) {
-        let mut file = fs::File::create(self.ballast()).expect("the ballast file can be created");
+        let mut file = fs::File::create(self.filler_file_path()).expect("the ballast file can be created");
         let piece = [0x55; 4096];
         while file.write_all(&piece).is_ok() {}
     }
 
     /// Frees the space that was used to fill the tmpfs.
     pub(crate) fn free_disk(&self) {
-        fs::remove_file(self.ballast()).expect("the tmpfs was filled");
+        fs::remove_file(self.filler_file_path()).expect("the tmpfs was filled");
     }
 
-    fn ballast(&self) -> PathBuf {
+    fn filler_file_path(&self) -> PathBuf {
         self.tmpfs.as_ref().expect("it was mounted").join("ballast")
     }
 
@@ -167,7 +167,7 @@ impl TestPostgresServer {
     }
 
     /// Runs a query and returns the first column of each row as text.
-    pub(crate) fn column(&self, name: &str, query: &str) -> Vec<String> {
+    pub(crate) fn query_column(&self, name: &str, query: &str) -> Vec<String> {
         let query = AssertSqlSafe(query.to_owned());
         self.runtime.block_on(async {
             let mut connection = PgConnection::connect(&self.url(name)).await.expect("the server answers");
@@ -213,7 +213,7 @@ impl Drop for TestPostgresServer {
     }
 }
 
-fn children(parent: i32) -> Vec<i32> {
+fn child_pids(parent: i32) -> Vec<i32> {
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
     let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<i32>().ok());
     pids.filter(|pid| parent_of(*pid) == Some(parent)).collect()

@@ -93,7 +93,7 @@ pub(crate) fn signed_root(root: &Root) -> Vec<u8> {
 }
 
 pub(crate) fn verified_root() -> VerifiedRoot {
-    VerifiedRoot::first(&signed_root(&root())).expect("the root is valid")
+    VerifiedRoot::verify_first(&signed_root(&root())).expect("the root is valid")
 }
 
 pub(crate) fn committee() -> Committee {
@@ -101,7 +101,7 @@ pub(crate) fn committee() -> Committee {
 }
 
 /// Returns the ID of the cluster whose first root is `root`.
-pub(crate) fn cluster_of(root: &Root) -> Digest {
+pub(crate) fn cluster_id(root: &Root) -> Digest {
     Digest::of(&root.to_bytes())
 }
 
@@ -109,7 +109,7 @@ pub(crate) fn cluster_of(root: &Root) -> Digest {
 pub(crate) fn plan() -> Plan {
     Plan {
         v: 1,
-        cluster: cluster_of(&root()),
+        cluster: cluster_id(&root()),
         epoch: Epoch::new(1),
         target: target(),
         seq: CycleNumber::new(37),
@@ -141,7 +141,7 @@ pub(crate) fn signed_plan(plan: &Plan) -> Vec<u8> {
 }
 
 /// Returns a head of shard 0 that lists `plan` as the newest plan.
-pub(crate) fn head_of(number: u64, mode: Mode, plan: &Plan) -> Head {
+pub(crate) fn head_with_plan(number: u64, mode: Mode, plan: &Plan) -> Head {
     Head {
         v: 1,
         cluster: plan.cluster,
@@ -192,7 +192,7 @@ pub(crate) fn signed_receipt(receipt: &Receipt) -> Vec<u8> {
 pub(crate) fn request() -> OperatorRequest {
     OperatorRequest {
         v: 1,
-        cluster: cluster_of(&root()),
+        cluster: cluster_id(&root()),
         epoch: Epoch::new(1),
         counter: 1,
         expires_at: UnixMillis::new(4_000_000_000_000),

@@ -19,7 +19,7 @@ const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends a GET request and returns the body if the status is 2xx.
 pub(crate) fn get(address: SocketAddr, path: &str) -> Option<Vec<u8>> {
-    success(get_with_status(address, path)?)
+    body_if_success(get_with_status(address, path)?)
 }
 
 /// Sends a GET request and returns the status and body.
@@ -27,27 +27,27 @@ pub(crate) fn get_with_status(address: SocketAddr, path: &str) -> Option<(u16, V
     exchange(address, &format!("GET {path} HTTP/1.1\r\n"), &[], TIMEOUT)
 }
 
-fn success((status, body): (u16, Vec<u8>)) -> Option<Vec<u8>> {
+fn body_if_success((status, body): (u16, Vec<u8>)) -> Option<Vec<u8>> {
     (200..300).contains(&status).then_some(body)
 }
 
 /// Posts JSON and returns the response body if the status is 2xx.
 pub(crate) fn post_json(address: SocketAddr, path: &str, body: &[u8]) -> Option<Vec<u8>> {
-    success(post(address, path, body)?)
+    body_if_success(post(address, path, body)?)
 }
 
 /// Posts JSON and returns the response status and body.
 pub(crate) fn post(address: SocketAddr, path: &str, body: &[u8]) -> Option<(u16, Vec<u8>)> {
-    exchange(address, &post_head(path, body), body, TIMEOUT)
+    exchange(address, &post_request_head(path, body), body, TIMEOUT)
 }
 
 /// Posts JSON with a short timeout, so that a frozen process does not block the caller.
 pub(crate) fn post_best_effort(address: SocketAddr, path: &str, body: &[u8]) {
     // Failed requests are not retried.
-    let _ = exchange(address, &post_head(path, body), body, SHORT_TIMEOUT);
+    let _ = exchange(address, &post_request_head(path, body), body, SHORT_TIMEOUT);
 }
 
-fn post_head(path: &str, body: &[u8]) -> String {
+fn post_request_head(path: &str, body: &[u8]) -> String {
     let length = body.len();
     format!("POST {path} HTTP/1.1\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n")
 }

@@ -95,7 +95,7 @@ pub(crate) fn read(replica_file: &Path) -> JournalAudit {
     let mut rules = JournalAudit::default();
     let opened = Journal::open(disk, journal_config, |entry| match entry.kind {
         RECORD => rules.record(borsh::from_slice(entry.payload).expect("a record decodes")),
-        NOTE => rules.note(borsh::from_slice(entry.payload).expect("a note decodes")),
+        NOTE => rules.add_signing_record(borsh::from_slice(entry.payload).expect("a note decodes")),
         // A checkpoint record only repeats the content of other entries.
         CHECKPOINT_RECORD => {}
         other => panic!("an entry of the unknown kind {other}"),
@@ -155,14 +155,14 @@ impl JournalAudit {
                 let earlier = self.committed.insert(height, block);
                 assert!(earlier.is_none_or(|earlier| earlier == block), "two blocks at height {height}");
             }
-            ConsensusRecord::Pbft(record) => self.pbft(record),
+            ConsensusRecord::Pbft(record) => self.check_pbft_record(record),
             ConsensusRecord::Forgotten(_) => {}
         }
     }
 
     /// Checks a PBFT record. PBFT has separate votes for each height of a view, and a replica must cast them
     /// in order.
-    fn pbft(&mut self, record: PbftRecord) {
+    fn check_pbft_record(&mut self, record: PbftRecord) {
         let (kind, slot, output) = match record {
             PbftRecord::Prepare(vote) => ("prepare", (vote.view, vote.height), vote.block),
             PbftRecord::Commit { vote, .. } => ("commit", (vote.view, vote.height), vote.block),
@@ -183,7 +183,7 @@ impl JournalAudit {
         assert!(earlier < Some(slot), "a {kind} in {slot:?} after one in {earlier:?}");
     }
 
-    fn note(&mut self, seal: SigningRecord) {
+    fn add_signing_record(&mut self, seal: SigningRecord) {
         match seal {
             SigningRecord::Report { window, head, .. } => {
                 self.signed.reports += 1;
@@ -199,7 +199,7 @@ impl JournalAudit {
             SigningRecord::Conduct { window, totals } => {
                 if let Some((earlier, before)) = self.last_conduct.replace((window, totals.clone())) {
                     assert!(
-                        earlier < window && totals.since(&before).is_some(),
+                        earlier < window && totals.increase_since(&before).is_some(),
                         "conduct totals or windows regress at {window}"
                     );
                 }

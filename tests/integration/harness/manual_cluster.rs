@@ -23,7 +23,7 @@ use quorate_api::status::StatusSnapshot;
 use quorate_config::{
     GenesisDefaults, PolicyFile,
     bootstrap::{BootstrapConfig, Layout, ReplicaLocation, create_cluster},
-    policy_text, scaled,
+    policy_text, scale_genesis,
 };
 use quorate_documents::rules::Rules;
 use quorate_runtime::{clock::wall_clock, lifecycle::END_WITH_PARENT};
@@ -98,7 +98,7 @@ impl ManualCluster {
     /// of the root and the signed root.
     pub(crate) fn create_by_parties() -> Self {
         let (turn, directory) = (acquire_cluster_permit(), temp_directory());
-        let layout = Layout::of(directory.path().join("cluster"));
+        let layout = Layout::new(directory.path().join("cluster"));
         let [draft, root] = ["draft.toml", "root.json"].map(|name| directory.path().join(name));
         let first = free_ports(2 * 4);
         let homes: Vec<PathBuf> = (0..REPLICAS).map(|index| layout.replica(index)).collect();
@@ -159,7 +159,7 @@ impl ManualCluster {
 
     pub(crate) fn start_without_waiting(&mut self, index: usize) {
         let log = |kind: &str| {
-            let path = self.log(index, kind);
+            let path = self.log_path(index, kind);
             File::options().create(true).append(true).open(path).expect("the directory is writable")
         };
         let child = quorate()
@@ -188,7 +188,7 @@ impl ManualCluster {
         child.wait().expect("the child process can be awaited");
     }
 
-    pub(crate) fn log(&self, index: usize, kind: &str) -> PathBuf {
+    pub(crate) fn log_path(&self, index: usize, kind: &str) -> PathBuf {
         self.directory.path().join(format!("r{index}.{kind}"))
     }
 
@@ -198,7 +198,7 @@ impl ManualCluster {
 
     /// Returns a replica's events of the given kind, across all its restarts.
     pub(crate) fn events(&self, index: usize, kind: &str) -> Vec<Value> {
-        let text = fs::read_to_string(self.log(index, "jsonl")).unwrap_or_default();
+        let text = fs::read_to_string(self.log_path(index, "jsonl")).unwrap_or_default();
         let all = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         all.filter(|event| event["event"] == kind).collect()
     }
@@ -254,7 +254,8 @@ impl ManualCluster {
                 let text = fs::read_to_string(path).unwrap_or_default();
                 text.lines().rev().take(6).collect::<Vec<_>>().join("\n")
             };
-            let logs: Vec<String> = (0..self.http.len()).map(|index| tail(&self.log(index, "log"))).collect();
+            let logs: Vec<String> =
+                (0..self.http.len()).map(|index| tail(&self.log_path(index, "log"))).collect();
             let output: Vec<_> = (0..self.http.len()).map(|index| self.status(index)).collect();
             panic!("timed out waiting for {what}:\n{}\n{output:#?}", logs.join("\n"))
         })
@@ -323,7 +324,7 @@ fn quick_policies() -> String {
     let agents = file.targets_without_agent().map(|target| (target.clone(), nobody)).collect();
     let completion = GenesisDefaults { agents, owner: Some("nobody".to_owned()), rules: Rules::NEWEST };
     let genesis = file.genesis(&completion).expect("it is complete");
-    let text = policy_text(&scaled(&genesis, "20".parse().expect("a valid speed")));
+    let text = policy_text(&scale_genesis(&genesis, "20".parse().expect("a valid speed")));
     text.lines()
         .filter(|line| !line.starts_with("agent = ") && !line.starts_with("owner = "))
         .collect::<Vec<_>>()

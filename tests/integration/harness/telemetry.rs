@@ -36,7 +36,7 @@ impl MockTelemetryEngine {
         let (level, end) = (Arc::clone(&waiting), Arc::clone(&stopped));
         let thread = std::thread::spawn(move || {
             while !end.load(Ordering::Relaxed) {
-                let body = gauge(level.load(Ordering::Relaxed));
+                let body = gauge_body(level.load(Ordering::Relaxed));
                 for endpoint in &endpoints {
                     // A replica that is down misses the sample, as the tests intend.
                     http::post_best_effort(*endpoint, "/v1/metrics", &body);
@@ -63,7 +63,7 @@ impl Drop for MockTelemetryEngine {
     }
 }
 
-fn gauge(waiting: i64) -> Vec<u8> {
+fn gauge_body(waiting: i64) -> Vec<u8> {
     let attribute = |key: &str, value: &str| json!({"key": key, "value": {"stringValue": value}});
     let nanos = u128::from(wall_clock().as_millis()) * 1_000_000;
     let point = json!({

@@ -61,7 +61,7 @@ impl MockTraceCollector {
     }
 
     /// Returns the span names in a trace, grouped by service instance.
-    pub(crate) fn instances(&self, trace: &[u8]) -> BTreeMap<String, BTreeSet<String>> {
+    pub(crate) fn span_names_by_instance(&self, trace: &[u8]) -> BTreeMap<String, BTreeSet<String>> {
         let mut instances: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for span in lock(&self.collected).spans.iter().filter(|span| span.trace == trace) {
             instances.entry(span.instance.clone()).or_default().insert(span.name.clone());
@@ -79,7 +79,7 @@ impl MockTraceCollector {
     }
 
     /// Returns the number of bodies that failed to decode.
-    pub(crate) fn malformed(&self) -> usize {
+    pub(crate) fn malformed_body_count(&self) -> usize {
         lock(&self.collected).malformed
     }
 }

@@ -72,7 +72,7 @@ fn block(view: u64, justify: QuorumCertificate, mark: u8) -> Arc<Block> {
     Arc::new(Block::new(View::new(view), ReplicaIndex::new(1), justify, payload))
 }
 
-fn first(mark: u8) -> Arc<Block> {
+fn first_block(mark: u8) -> Arc<Block> {
     block(1, QuorumCertificate::genesis(&committee()), mark)
 }
 
@@ -97,18 +97,18 @@ fn proposal(block: Arc<Block>) -> Message {
     Message::Proposal(Proposal { block, entry, signature })
 }
 
-fn timed_out(sender: u16, high_qc: QuorumCertificate, entry: Option<TimeoutCertificate>) -> Message {
+fn timeout_with_entry(sender: u16, high_qc: QuorumCertificate, entry: Option<TimeoutCertificate>) -> Message {
     let view = View::new(5);
     let signature = sign(sender, StatementKind::Timeout, HOTSTUFF2, &(view, high_qc.view));
     Message::Timeout(Timeout { view, high_qc, entry, sender: ReplicaIndex::new(sender), signature })
 }
 
 fn timeout(sender: u16, high_qc: QuorumCertificate) -> Message {
-    timed_out(sender, high_qc, None)
+    timeout_with_entry(sender, high_qc, None)
 }
 
 /// Builds a timeout message that carries a timeout certificate for the previous view, signed by `signers`.
-fn timeout_after(signers: &[u16]) -> Message {
+fn timeout_with_certificate(signers: &[u16]) -> Message {
     let genesis = QuorumCertificate::genesis(&committee());
     let view = View::new(4);
     let parts = signers.iter().map(|signer| SignedTimeoutView {
@@ -117,7 +117,7 @@ fn timeout_after(signers: &[u16]) -> Message {
         signature: sign(*signer, StatementKind::Timeout, HOTSTUFF2, &(view, genesis.view)),
     });
     let entry = TimeoutCertificate { view, timeouts: parts.collect(), high_qc: genesis.clone() };
-    timed_out(0, genesis, Some(entry))
+    timeout_with_entry(0, genesis, Some(entry))
 }
 
 fn report(signed_at: u64) -> Message {
@@ -150,8 +150,8 @@ fn endorsement(digest: &[u8]) -> PeerPayload {
 }
 
 fn checkpoint(state: &[u8]) -> Message {
-    let block = first(0);
-    let state = StateSnapshot::of(state).expect("the value is within the limit").id();
+    let block = first_block(0);
+    let state = StateSnapshot::from_bytes(state).expect("the value is within the limit").id();
     let checkpoint = Checkpoint { height: block.height(), view: block.view(), block: block.id(), state };
     let signature = sign(0, StatementKind::Checkpoint, HOTSTUFF2, &checkpoint);
     Message::CheckpointVote(CheckpointVote { checkpoint, voter: ReplicaIndex::new(0), signature })
@@ -160,19 +160,19 @@ fn checkpoint(state: &[u8]) -> Message {
 /// Returns proposals that carry the certificates of the first block and of its child, which together commit
 /// the first block.
 fn committed_by_certificates(mark: u8) -> Vec<Message> {
-    let parent = first(mark);
+    let parent = first_block(mark);
     let child = block(2, certificate(&[0, 1, 2], &parent), mark);
     let grandchild = block(3, certificate(&[0, 1, 2], &child), mark);
     [parent, child, grandchild].map(proposal).into()
 }
 
-fn voted(blocks: &[&Block]) -> JournalAudit {
+fn journal_with_votes(blocks: &[&Block]) -> JournalAudit {
     let mut rules = JournalAudit::default();
     rules.votes = blocks.iter().map(|block| (block.view(), block.id())).collect();
     rules
 }
 
-fn committing(block: &Block) -> JournalAudit {
+fn journal_with_commit(block: &Block) -> JournalAudit {
     let mut rules = JournalAudit::default();
     rules.committed = [(block.height(), block.id())].into();
     rules
@@ -194,7 +194,7 @@ fn first_conflict_under(protocol: Protocol, shown: &CheckerInput) -> Option<Stri
         let mut statements = Statements::new(committee().with_protocol(protocol));
         statements.check_recorded_frames(&wire);
         for (of, journal) in &shown.journals {
-            statements.journal(ReplicaIndex::new(*of), journal);
+            statements.check_journal(ReplicaIndex::new(*of), journal);
         }
     };
     let output = panic::catch_unwind(panic::AssertUnwindSafe(judge)).err()?;
@@ -203,7 +203,7 @@ fn first_conflict_under(protocol: Protocol, shown: &CheckerInput) -> Option<Stri
 
 #[test]
 fn the_checker_accuses_no_honest_replica() {
-    let (one, other) = (first(0), first(1));
+    let (one, other) = (first_block(0), first_block(1));
     let votes = [0, 1, 2].map(|voter| Message::Vote(vote(voter, &one)));
     let later = block(2, certificate(&[0, 1, 2], &one), 0);
     let cases = [
@@ -238,17 +238,19 @@ fn the_checker_accuses_no_honest_replica() {
         ),
         (
             "the journal contains the vote seen on the wire",
-            CheckerInput::messages([Message::Vote(vote(0, &one))]).and_journal(0, voted(&[&one, &later])),
+            CheckerInput::messages([Message::Vote(vote(0, &one))])
+                .and_journal(0, journal_with_votes(&[&one, &later])),
         ),
         (
             "the vote seen on the wire is older than the journal",
-            CheckerInput::messages([Message::Vote(vote(0, &one))]).and_journal(0, voted(&[&later])),
+            CheckerInput::messages([Message::Vote(vote(0, &one))])
+                .and_journal(0, journal_with_votes(&[&later])),
         ),
         (
             "commits by certificates and in journals agree",
-            CheckerInput::messages(committed_by_certificates(0)).and_journal(3, committing(&one)),
+            CheckerInput::messages(committed_by_certificates(0)).and_journal(3, journal_with_commit(&one)),
         ),
-        ("a timeout certificate of a quorum", CheckerInput::messages([timeout_after(&[0, 1, 2])])),
+        ("a timeout certificate of a quorum", CheckerInput::messages([timeout_with_certificate(&[0, 1, 2])])),
     ];
     for (name, shown) in cases {
         assert_eq!(first_conflict(&shown), None, "{name}");
@@ -258,7 +260,7 @@ fn the_checker_accuses_no_honest_replica() {
 #[test]
 #[expect(clippy::too_many_lines, reason = "one table of cases, each a few lines")]
 fn the_checker_reports_every_conflict() {
-    let (one, other) = (first(0), first(1));
+    let (one, other) = (first_block(0), first_block(1));
     let later = block(2, certificate(&[0, 1, 2], &one), 0);
     let another_key = Vote { signature: vote(1, &one).signature, ..vote(0, &one) };
     let differ = "say different things";
@@ -306,12 +308,14 @@ fn the_checker_reports_every_conflict() {
         (
             "another vote in the journal",
             differ,
-            CheckerInput::messages([Message::Vote(vote(0, &one))]).and_journal(0, voted(&[&other])),
+            CheckerInput::messages([Message::Vote(vote(0, &one))])
+                .and_journal(0, journal_with_votes(&[&other])),
         ),
         (
             "a vote that the journal does not hold",
             "which its journal does not hold",
-            CheckerInput::messages([Message::Vote(vote(0, &later))]).and_journal(0, voted(&[&one])),
+            CheckerInput::messages([Message::Vote(vote(0, &later))])
+                .and_journal(0, journal_with_votes(&[&one])),
         ),
         (
             "a vote that its member did not sign",
@@ -331,17 +335,17 @@ fn the_checker_reports_every_conflict() {
         (
             "a timeout certificate of less than a quorum",
             "a timeout certificate of 2",
-            CheckerInput::messages([timeout_after(&[0, 1])]),
+            CheckerInput::messages([timeout_with_certificate(&[0, 1])]),
         ),
         (
             "two blocks committed at a height",
             "have different blocks committed",
-            CheckerInput::journals([(0, committing(&one)), (1, committing(&other))]),
+            CheckerInput::journals([(0, journal_with_commit(&one)), (1, journal_with_commit(&other))]),
         ),
         (
             "another block than the certificates commit",
             "have different blocks committed",
-            CheckerInput::messages(committed_by_certificates(0)).and_journal(3, committing(&other)),
+            CheckerInput::messages(committed_by_certificates(0)).and_journal(3, journal_with_commit(&other)),
         ),
     ];
     for (name, expected, shown) in cases {
@@ -353,7 +357,7 @@ fn the_checker_reports_every_conflict() {
 #[test]
 fn the_checker_reports_conflicts_in_pbft() {
     const PBFT: u8 = 3;
-    let (one, other) = (first(0), first(1));
+    let (one, other) = (first_block(0), first_block(1));
     let signed = |kind, voter, view: u64, block: &Block| {
         let view = View::new(view);
         let signature = sign(voter, kind, PBFT, &(view, block.height(), block.id()));

@@ -39,7 +39,7 @@ pub(crate) struct OperatorLoop {
 impl OperatorLoop {
     /// Starts sending requests to `replicas`, which belong to the cluster in `directory`.
     pub(crate) fn start(directory: &Path, replicas: Vec<SocketAddr>) -> Self {
-        let layout = Layout::of(directory.to_owned());
+        let layout = Layout::new(directory.to_owned());
         let key = read_secret_key(&layout.operator_key(0)).expect("it was written");
         let root = crate::harness::journal::member(&layout.replica_config(0)).root;
         let ended = Arc::new(AtomicBool::new(false));

@@ -38,14 +38,14 @@ impl DatabaseContents {
             let mut database = PgConnection::connect(url.reveal()).await.expect("the server runs");
             let mut knowledge = Self::default();
             let height = sqlx::query("SELECT height FROM applied_height").fetch_one(&mut database).await;
-            knowledge.height = unsigned(height.expect("the table has one row").get(0));
+            knowledge.height = height_as_u64(height.expect("the table has one row").get(0));
             for (table, columns) in COLUMNS {
                 let query = format!(
                     "SELECT height, ROW({columns})::text FROM {table} WHERE height IS NOT NULL ORDER BY 1, 2"
                 );
                 let rows = sqlx::query(AssertSqlSafe(query)).fetch_all(&mut database).await;
                 let rows = rows.unwrap_or_else(|error| panic!("{table}: {error}"));
-                let row = |row: &sqlx::postgres::PgRow| (unsigned(row.get(0)), row.get(1));
+                let row = |row: &sqlx::postgres::PgRow| (height_as_u64(row.get(0)), row.get(1));
                 knowledge.tables.insert(table, rows.iter().map(row).collect());
             }
             knowledge
@@ -53,7 +53,7 @@ impl DatabaseContents {
     }
 
     /// Returns the rows of a table with a height greater than `above` and at most `to`.
-    pub(crate) fn rows(&self, table: &str, above: u64, to: u64) -> Vec<&(u64, String)> {
+    pub(crate) fn rows_between(&self, table: &str, above: u64, to: u64) -> Vec<&(u64, String)> {
         self.tables[table].iter().filter(|(height, _)| (above + 1..=to).contains(height)).collect()
     }
 
@@ -61,7 +61,7 @@ impl DatabaseContents {
     pub(crate) fn assert_same_rows(&self, other: &Self, to: u64) -> usize {
         let mut rows = 0;
         for (table, _) in COLUMNS {
-            let (ours, theirs) = (self.rows(table, 0, to), other.rows(table, 0, to));
+            let (ours, theirs) = (self.rows_between(table, 0, to), other.rows_between(table, 0, to));
             let differs = ours.iter().zip(&theirs).find(|(one, two)| one != two);
             assert!(
                 differs.is_none() && ours.len() == theirs.len(),
@@ -75,6 +75,6 @@ impl DatabaseContents {
     }
 }
 
-fn unsigned(height: i64) -> u64 {
+fn height_as_u64(height: i64) -> u64 {
     u64::try_from(height).expect("heights are not negative")
 }

@@ -51,43 +51,43 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 type RecoveryBenchmark = fn(&mut ClusterUnderLoad) -> Vec<Millis>;
 
 /// The index of the last replica. The others are a quorum without it.
-const LAST: usize = REPLICAS - 1;
+const LAST_REPLICA: usize = REPLICAS - 1;
 
 #[test]
 #[ignore = "prints measurements and asserts nothing: `just recovery-times`"]
-fn recovery_takes_this_long() {
+fn recovery_times_are_measured_and_printed() {
     let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     println!("load average: {load}\n| what | median | least | most | times |\n|---|---|---|---|---|");
     let mut measured = ClusterUnderLoad::start();
     let kinds: [(&str, RecoveryBenchmark); 5] = [
         (
             "Postgres is back, until a database holds what was committed meanwhile",
-            ClusterUnderLoad::postgres_down,
+            ClusterUnderLoad::measure_postgres_outage,
         ),
-        ("leader killed, until another replica has the next block", ClusterUnderLoad::leaders_killed),
+        ("leader killed, until another replica has the next block", ClusterUnderLoad::measure_leader_kills),
         (
             "a replica needed for the quorum restarted, until the next block",
-            ClusterUnderLoad::restart_needed_for_quorum,
+            ClusterUnderLoad::measure_restart_needed_for_quorum,
         ),
-        ("all four started again at once, until the next block", ClusterUnderLoad::all_killed),
+        ("all four started again at once, until the next block", ClusterUnderLoad::measure_full_restart),
         (
             "two of four resumed after being frozen for 10 s, until the next block",
-            ClusterUnderLoad::half_frozen,
+            ClusterUnderLoad::measure_half_frozen,
         ),
     ];
     for (what, measure) in kinds {
-        println!("{}", row(what, measure(&mut measured)));
+        println!("{}", format_table_row(what, measure(&mut measured)));
     }
     drop(measured);
     let what = format!("started with a journal of {HISTORY_BLOCKS} blocks, until it has all of them");
-    println!("{}", row(&what, restarts_with_a_history()));
+    println!("{}", format_table_row(&what, measure_restart_with_history()));
     let what = format!(
         "started for the first time beside peers with {HISTORY_BLOCKS} blocks, until it has all of them"
     );
-    println!("{}", row(&what, joins_a_history()));
+    println!("{}", format_table_row(&what, measure_join_with_empty_journal()));
 }
 
-fn row(what: &str, mut times: Vec<Millis>) -> String {
+fn format_table_row(what: &str, mut times: Vec<Millis>) -> String {
     times.sort();
     let (least, most) = (times[0], times[times.len() - 1]);
     format!("| {what} | {} | {least} | {most} | {} |", times[times.len() / 2], times.len())
@@ -113,13 +113,13 @@ impl ClusterUnderLoad {
         let url = server.url("quorate_{replica}");
         let more = ["--no-agents", "--database-url", &url].map(str::to_owned).to_vec();
         let cluster = DevTestCluster::start(&Options { more, ..short_cooldowns() });
-        let engine = cluster.engine();
+        let engine = cluster.start_engine();
         engine.set_backlog(BACKLOG);
         Self { cluster, client: None, _engine: engine, server: Some(server), server_dir, runtime }
     }
 
     /// Waits until a replica's status satisfies `is_so`, and returns the elapsed time.
-    fn until(&self, index: usize, is_so: impl Fn(&StatusSnapshot) -> bool) -> Millis {
+    fn time_until(&self, index: usize, is_so: impl Fn(&StatusSnapshot) -> bool) -> Millis {
         let watch = Stopwatch::start();
         while !self.cluster.status(index).is_some_and(|status| is_so(&status)) {
             assert!(watch.elapsed() < Millis::from_secs(120), "r{index} does not recover");
@@ -128,17 +128,17 @@ impl ClusterUnderLoad {
         watch.elapsed()
     }
 
-    fn until_above(&self, index: usize, height: u64) -> Millis {
-        self.until(index, |status| status.height.number() > height)
+    fn time_until_above_height(&self, index: usize, height: u64) -> Millis {
+        self.time_until(index, |status| status.height.number() > height)
     }
 
     fn height(&self, index: usize) -> u64 {
         height(&self.cluster, index).expect("the process is running")
     }
 
-    fn leaders_killed(&mut self) -> Vec<Millis> {
+    fn measure_leader_kills(&mut self) -> Vec<Millis> {
         // From here on there is always something to commit, often faster than the databases can store it.
-        let addresses = (0..REPLICAS).map(|index| self.cluster.http(index)).collect();
+        let addresses = (0..REPLICAS).map(|index| self.cluster.http_address(index)).collect();
         self.client = Some(OperatorLoop::start(self.cluster.directory(), addresses));
         let one = |_| {
             let view = self.cluster.status(0).expect("the process is running").view.number();
@@ -148,9 +148,9 @@ impl ClusterUnderLoad {
             let other = (victim + 1) % REPLICAS;
             self.cluster.kill(&[victim]);
             let before = self.height(other);
-            let taken = self.until_above(other, before);
+            let taken = self.time_until_above_height(other, before);
             self.cluster.restart(victim);
-            self.until_above(victim, before);
+            self.time_until_above_height(victim, before);
             taken
         };
         (0..REPETITIONS).map(one).collect()
@@ -158,33 +158,33 @@ impl ClusterUnderLoad {
 
     /// Measures the restart of a replica while another one is down, so that nothing commits until the
     /// restarted replica votes.
-    fn restart_needed_for_quorum(&mut self) -> Vec<Millis> {
-        self.cluster.kill(&[LAST]);
+    fn measure_restart_needed_for_quorum(&mut self) -> Vec<Millis> {
+        self.cluster.kill(&[LAST_REPLICA]);
         let one = |_| {
             self.cluster.kill(&[0]);
             self.cluster.restart_without_waiting(0);
             // By now the votes that it sent before the kill have arrived, and it has not started voting
             // again.
             let before = self.height(1);
-            let taken = self.until_above(1, before);
-            self.until_above(0, before);
+            let taken = self.time_until_above_height(1, before);
+            self.time_until_above_height(0, before);
             taken
         };
         let taken = (0..REPETITIONS).map(one).collect();
-        self.cluster.restart(LAST);
+        self.cluster.restart(LAST_REPLICA);
         let newest = self.height(0);
-        self.until_above(LAST, newest);
+        self.time_until_above_height(LAST_REPLICA, newest);
         taken
     }
 
-    fn all_killed(&mut self) -> Vec<Millis> {
+    fn measure_full_restart(&mut self) -> Vec<Millis> {
         let one = |_| {
             let before = self.height(0);
             self.cluster.kill(&[0, 1, 2, 3]);
             (0..REPLICAS).for_each(|index| self.cluster.restart_without_waiting(index));
-            let taken = self.until_above(0, before);
+            let taken = self.time_until_above_height(0, before);
             for index in 1..REPLICAS {
-                self.until_above(index, before);
+                self.time_until_above_height(index, before);
             }
             taken
         };
@@ -192,29 +192,29 @@ impl ClusterUnderLoad {
     }
 
     /// Measures recovery after two of four replicas were frozen, which resembles a partition into two halves.
-    fn half_frozen(&mut self) -> Vec<Millis> {
+    fn measure_half_frozen(&mut self) -> Vec<Millis> {
         let one = |_| {
             let still = [1, 2].map(|index| self.cluster.replica_process(index));
             still.iter().for_each(|process| processes::signal(*process, processes::Signal::STOP));
             std::thread::sleep(FREEZE_DURATION);
             let before = self.height(0);
             still.iter().for_each(|process| processes::signal(*process, processes::Signal::CONT));
-            self.until_above(0, before)
+            self.time_until_above_height(0, before)
         };
         (0..SLOW_REPETITIONS).map(one).collect()
     }
 
-    fn postgres_down(&mut self) -> Vec<Millis> {
+    fn measure_postgres_outage(&mut self) -> Vec<Millis> {
         let one = |_| {
             let server = self.server.take().expect("the process is running");
             self.runtime.block_on(server.stop()).expect("Postgres stops on request");
             let before = self.height(0);
-            self.until_above(0, before + BLOCKS_WITHOUT_DATABASE);
+            self.time_until_above_height(0, before + BLOCKS_WITHOUT_DATABASE);
             let data_dir = self.server_dir.path().join("server");
             let again = PrivatePostgres::start(&data_dir);
             self.server = Some(self.runtime.block_on(again).expect("Postgres restarts"));
             let newest = self.height(0);
-            self.until(0, |status| status.store.applied_height.number() >= newest)
+            self.time_until(0, |status| status.store.applied_height.number() >= newest)
         };
         (0..SLOW_REPETITIONS).map(one).collect()
     }
@@ -289,7 +289,7 @@ impl Drop for KillOnDrop {
 }
 
 /// Measures how long a replica takes from its start until it has read a long journal.
-fn restarts_with_a_history() -> Vec<Millis> {
+fn measure_restart_with_history() -> Vec<Millis> {
     let created = ClusterWithHistory::new(1);
     let measure = |_| {
         let watch = Stopwatch::start();
@@ -303,16 +303,16 @@ fn restarts_with_a_history() -> Vec<Millis> {
 }
 
 /// Measures how long a replica with an empty journal takes to fetch a long history of blocks from its peers.
-fn joins_a_history() -> Vec<Millis> {
+fn measure_join_with_empty_journal() -> Vec<Millis> {
     let measure = |_| {
         // Each run needs a new cluster. Peers that had seen the replica before would prove that this is not
         // its first start.
-        let created = ClusterWithHistory::new(LAST);
-        let peers: Vec<KillOnDrop> = (0..LAST).map(|index| created.start(index)).collect();
-        (0..LAST).for_each(|index| created.wait_for_full_history(index));
+        let created = ClusterWithHistory::new(LAST_REPLICA);
+        let peers: Vec<KillOnDrop> = (0..LAST_REPLICA).map(|index| created.start(index)).collect();
+        (0..LAST_REPLICA).for_each(|index| created.wait_for_full_history(index));
         let watch = Stopwatch::start();
-        let replica = created.start(LAST);
-        created.wait_for_full_history(LAST);
+        let replica = created.start(LAST_REPLICA);
+        created.wait_for_full_history(LAST_REPLICA);
         let taken = watch.elapsed();
         drop((replica, peers));
         taken

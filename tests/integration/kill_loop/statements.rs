@@ -127,7 +127,7 @@ impl Statements {
     }
 
     /// Returns the number of heights that were seen to be committed.
-    pub(crate) fn commits(&self) -> usize {
+    pub(crate) fn committed_height_count(&self) -> usize {
         self.committed.len()
     }
 
@@ -150,7 +150,7 @@ impl Statements {
         }
     }
 
-    fn commit(&mut self, height: Height, block: BlockId) {
+    fn record_commit(&mut self, height: Height, block: BlockId) {
         let source = &self.source;
         let (earlier, seen) = self.committed.entry(height).or_insert_with(|| (block, source.clone()));
         assert_eq!(*earlier, block, "{seen} and {source} have different blocks committed at height {height}");
@@ -176,7 +176,7 @@ impl Statements {
     }
 
     /// Checks the network frames that are recorded in `file`.
-    pub(crate) fn wire(&mut self, file: &Path) {
+    pub(crate) fn check_recording(&mut self, file: &Path) {
         self.check_recorded_frames(&fs::read(file).expect("the listener wrote it"));
     }
 
@@ -188,7 +188,7 @@ impl Statements {
             let (from, frame): (ReplicaIndex, Vec<u8>) =
                 <_>::deserialize(&mut rest).expect("the listener exited cleanly");
             let frame: PeerPayload = borsh::from_slice(&frame).expect("replicas send nothing malformed");
-            self.frame(from, frame);
+            self.check_frame(from, frame);
         }
         self.derive_commits();
     }
@@ -210,18 +210,18 @@ impl Statements {
             }
             committed.extend(child.map(|child| (child.justified_height, child.parent)));
         }
-        committed.into_iter().for_each(|(height, block)| self.commit(height, block));
+        committed.into_iter().for_each(|(height, block)| self.record_commit(height, block));
     }
 
-    fn frame(&mut self, from: ReplicaIndex, frame: PeerPayload) {
+    fn check_frame(&mut self, from: ReplicaIndex, frame: PeerPayload) {
         let kind = match frame {
             PeerPayload::Batch(_) => panic!("the listener records complete proposals, never batches"),
             PeerPayload::Endorsement(endorsement) => {
-                self.endorsement(from, endorsement);
+                self.check_endorsement(from, endorsement);
                 "endorsement"
             }
             PeerPayload::Consensus(Message::Proposal(proposal)) => {
-                self.proposal(proposal);
+                self.check_proposal(proposal);
                 "proposal"
             }
             PeerPayload::Consensus(Message::Vote(vote)) => {
@@ -232,22 +232,22 @@ impl Statements {
             }
             PeerPayload::Consensus(Message::Timeout(timeout)) => {
                 let Timeout { view, high_qc, entry, sender, signature } = timeout;
-                self.timeout(sender, view, high_qc.view, &signature);
-                self.votes(high_qc);
-                self.timeouts(entry);
+                self.check_timeout(sender, view, high_qc.view, &signature);
+                self.check_quorum_certificate(high_qc);
+                self.check_timeout_certificate(entry);
                 "timeout"
             }
             PeerPayload::Consensus(Message::Certificates(Certificates { high_qc, high_tc })) => {
-                self.votes(high_qc);
-                self.timeouts(high_tc);
+                self.check_quorum_certificate(high_qc);
+                self.check_timeout_certificate(high_tc);
                 "certificates"
             }
             PeerPayload::Consensus(Message::Commands(commands)) => {
-                commands.iter().for_each(|command| self.command(command.head()));
+                commands.iter().for_each(|command| self.check_report_command(command.head()));
                 "commands"
             }
             PeerPayload::Consensus(Message::CheckpointVote(vote)) => {
-                self.checkpoint(vote.voter, &vote.checkpoint, vote.checkpoint.height, &vote.signature);
+                self.check_checkpoint(vote.voter, &vote.checkpoint, vote.checkpoint.height, &vote.signature);
                 "checkpoint vote"
             }
             PeerPayload::Consensus(
@@ -255,28 +255,28 @@ impl Statements {
             ) => {
                 let StableCheckpoint { certificate, qc } = stable;
                 let CheckpointCertificate { checkpoint, signatures } = certificate;
-                self.commit(checkpoint.height, checkpoint.block);
+                self.record_commit(checkpoint.height, checkpoint.block);
                 for (voter, signature) in signatures {
-                    self.checkpoint(voter, &checkpoint, checkpoint.height, &signature);
+                    self.check_checkpoint(voter, &checkpoint, checkpoint.height, &signature);
                 }
-                self.votes(qc);
+                self.check_quorum_certificate(qc);
                 "checkpoint"
             }
-            PeerPayload::Consensus(Message::Pbft(message)) => self.pbft(from, message),
+            PeerPayload::Consensus(Message::Pbft(message)) => self.check_pbft_message(from, message),
             PeerPayload::Consensus(Message::BlockRequest(_)) => "block request",
             PeerPayload::Consensus(Message::ChunkRequest(_)) => "chunk request",
             PeerPayload::Consensus(Message::Chunks(_)) => "chunks",
             PeerPayload::Consensus(Message::Committed(_)) => "committed commands",
             PeerPayload::Consensus(Message::BlockResponse(BlockResponse { blocks, tip })) => {
-                blocks.iter().for_each(|block| self.block(block));
-                self.votes(tip);
+                blocks.iter().for_each(|block| self.check_block(block));
+                self.check_quorum_certificate(tip);
                 "block response"
             }
         };
         *self.received.entry(kind).or_default() += 1;
     }
 
-    fn endorsement(&mut self, from: ReplicaIndex, endorsement: Endorsement) {
+    fn check_endorsement(&mut self, from: ReplicaIndex, endorsement: Endorsement) {
         // Only the pledge is verified. The other signature covers a document that is not available here.
         let Endorsement { subject, digest, signer, signature: _, pledge } = endorsement;
         assert_eq!(signer, from, "an endorsement's signer is not its sender");
@@ -284,23 +284,23 @@ impl Statements {
         self.record_statement(signer, SigningPosition::Endorsement(subject), digest);
     }
 
-    fn proposal(&mut self, proposal: Proposal) {
+    fn check_proposal(&mut self, proposal: Proposal) {
         let output = proposal_digest(&proposal);
         let Proposal { block, entry, signature } = proposal;
         let certificates = Digest::of_value(&(block.justify(), &entry));
         let body = (block.view(), block.id(), certificates);
         self.assert_signed(block.proposer(), (kind::PROPOSAL, self.protocol()), &body, &signature);
         self.record_statement(block.proposer(), SigningPosition::Proposal(block.view()), output);
-        self.block(&block);
-        self.timeouts(entry);
+        self.check_block(&block);
+        self.check_timeout_certificate(entry);
     }
 
-    fn timeout(&mut self, who: ReplicaIndex, view: View, high_qc: View, signature: &Signature) {
+    fn check_timeout(&mut self, who: ReplicaIndex, view: View, high_qc: View, signature: &Signature) {
         self.assert_signed(who, (kind::TIMEOUT, self.protocol()), &(view, high_qc), signature);
-        self.record_statement(who, SigningPosition::Timeout(view), of_view(high_qc));
+        self.record_statement(who, SigningPosition::Timeout(view), view_digest(high_qc));
     }
 
-    fn checkpoint(
+    fn check_checkpoint(
         &mut self,
         who: ReplicaIndex,
         checkpoint: &impl BorshSerialize,
@@ -311,7 +311,7 @@ impl Statements {
         self.record_statement(who, SigningPosition::Checkpoint(height), Digest::of_value(checkpoint));
     }
 
-    fn block(&mut self, block: &Block) {
+    fn check_block(&mut self, block: &Block) {
         let justify = block.justify();
         let seen = BlockLinks {
             view: block.view(),
@@ -323,18 +323,18 @@ impl Statements {
         self.blocks.insert(block.id(), seen);
         // A PBFT block only links to its parent.
         if self.committee.protocol() != Protocol::Pbft {
-            self.votes(justify.clone());
+            self.check_quorum_certificate(justify.clone());
         }
         for command in block.payload().commands() {
-            self.command(command.head());
+            self.check_report_command(command.head());
         }
     }
 
     /// Checks that a certificate has a quorum of distinct voters, and records their votes. Each certificate
     /// is checked only once.
-    fn votes(&mut self, certificate: QuorumCertificate) {
+    fn check_quorum_certificate(&mut self, certificate: QuorumCertificate) {
         if self.committee.protocol() == Protocol::Pbft {
-            return self.pbft_certificate("commit", certificate);
+            return self.check_pbft_certificate("commit", certificate);
         }
         if certificate.view == View::ZERO || !self.certificates.insert(Digest::of_value(&certificate)) {
             return;
@@ -353,7 +353,7 @@ impl Statements {
         );
     }
 
-    fn timeouts(&mut self, certificate: Option<TimeoutCertificate>) {
+    fn check_timeout_certificate(&mut self, certificate: Option<TimeoutCertificate>) {
         let Some(certificate) = certificate else { return };
         if !self.certificates.insert(Digest::of_value(&certificate)) {
             return;
@@ -368,13 +368,13 @@ impl Statements {
             "a timeout certificate carries the highest quorum certificate of its signers"
         );
         for part in timeouts {
-            self.timeout(part.signer, view, part.high_qc_view, &part.signature);
+            self.check_timeout(part.signer, view, part.high_qc_view, &part.signature);
         }
-        self.votes(high_qc);
+        self.check_quorum_certificate(high_qc);
     }
 
-    fn command(&mut self, head: &[u8]) {
-        let Some(report) = ControlCommand::report_in(head) else { return };
+    fn check_report_command(&mut self, head: &[u8]) {
+        let Some(report) = ControlCommand::decode_report_header(head) else { return };
         let header = &report.header;
         self.assert_signed(header.replica, (kind::REPORT, NO_PROTOCOL), header, &report.signature);
         *self.received.entry("report").or_default() += 1;
@@ -384,7 +384,7 @@ impl Statements {
 
     /// Checks the statements in a replica's journal. Every statement of that replica on the wire must be in
     /// the journal too, unless it is older than all journal entries of its kind.
-    pub(crate) fn journal(&mut self, who: ReplicaIndex, journal: &JournalAudit) {
+    pub(crate) fn check_journal(&mut self, who: ReplicaIndex, journal: &JournalAudit) {
         self.source = format!("the journal of {who}");
         let mut own: BTreeMap<SigningPosition, Digest> = BTreeMap::new();
         own.extend(journal.votes.iter().map(|(view, block)| (SigningPosition::Vote(*view), *block)));
@@ -392,7 +392,7 @@ impl Statements {
             journal.proposals.iter().map(|(view, output)| (SigningPosition::Proposal(*view), *output)),
         );
         own.extend(
-            journal.timeouts.iter().map(|(view, high)| (SigningPosition::Timeout(*view), of_view(*high))),
+            journal.timeouts.iter().map(|(view, high)| (SigningPosition::Timeout(*view), view_digest(*high))),
         );
         own.extend(
             journal.reports.iter().map(|(window, head)| (SigningPosition::Report(*window), Digest::of(head))),
@@ -433,11 +433,11 @@ impl Statements {
             self.record_statement(who, slot, digest);
         }
         for (height, block) in &journal.committed {
-            self.commit(*height, *block);
+            self.record_commit(*height, *block);
         }
     }
 }
 
-fn of_view(view: View) -> Digest {
+fn view_digest(view: View) -> Digest {
     Digest::of(&view.number().to_le_bytes())
 }

@@ -18,7 +18,7 @@ use quorate_types::Millis;
 const INITIAL_COUNT: u32 = 1_000;
 
 /// Drops all requests during the incident, as when the sender is dead.
-pub(super) fn dead(at: ScenarioWindow, bodies: Vec<EngineRequest>) -> Vec<EngineRequest> {
+pub(super) fn drop_during_incident(at: ScenarioWindow, bodies: Vec<EngineRequest>) -> Vec<EngineRequest> {
     at.pick(bodies, Vec::new())
 }
 
@@ -35,7 +35,7 @@ pub(super) enum AirflowFault {
     KilledTask,
 }
 
-pub(super) fn airflow(at: ScenarioWindow, fault: AirflowFault) -> Vec<EngineRequest> {
+pub(super) fn airflow_requests(at: ScenarioWindow, fault: AirflowFault) -> Vec<EngineRequest> {
     let export = ExportTimes::new(at);
     let beats = at.total(2, if fault == AirflowFault::Hang { 0 } else { 2 });
     let run = |dag: &'static str| [("dag_id", dag), ("run_type", "scheduled")];
@@ -73,7 +73,7 @@ pub(super) enum ArgoFault {
 
 /// Returns the exports of a leader and a standby controller. They have the same resource, and the standby
 /// exports last.
-pub(super) fn argo(at: ScenarioWindow, fault: ArgoFault) -> Vec<EngineRequest> {
+pub(super) fn argo_requests(at: ScenarioWindow, fault: ArgoFault) -> Vec<EngineRequest> {
     let body = |metrics| {
         EngineRequest::otlp(&[("service.name", "workflows-controller")], "workflows-controller", metrics)
     };
@@ -120,7 +120,7 @@ pub(super) enum TemporalFault {
 }
 
 /// Returns the exports of two workers. They have the same resource, so only their start times differ.
-pub(super) fn temporal(at: ScenarioWindow, fault: TemporalFault) -> Vec<EngineRequest> {
+pub(super) fn temporal_requests(at: ScenarioWindow, fault: TemporalFault) -> Vec<EngineRequest> {
     const BOUNDS_MS: [f64; 7] = [100.0, 500.0, 1_000.0, 5_000.0, 10_000.0, 100_000.0, 1_000_000.0];
     const SLOTS: u32 = 100;
     let (wait_ms, used) = match fault {
@@ -157,7 +157,11 @@ pub(super) fn temporal(at: ScenarioWindow, fault: TemporalFault) -> Vec<EngineRe
 }
 
 /// Builds the request of `poll.py` from each sample's name, kind, value and attributes.
-fn polled(at: ScenarioWindow, source: &str, samples: &[(&str, &str, u32, Value)]) -> Vec<EngineRequest> {
+fn poller_requests(
+    at: ScenarioWindow,
+    source: &str,
+    samples: &[(&str, &str, u32, Value)],
+) -> Vec<EngineRequest> {
     let sample = |(name, kind, value, attributes): &(&str, &str, u32, Value)| {
         let at_ms = at.time().as_millis();
         json!({"name": name, "kind": kind, "value": value, "attributes": attributes, "at_ms": at_ms})
@@ -166,17 +170,22 @@ fn polled(at: ScenarioWindow, source: &str, samples: &[(&str, &str, u32, Value)]
     vec![EngineRequest::json(IngestProtocol::Samples, &json!({"source": source, "samples": samples}))]
 }
 
-pub(super) fn prefect(at: ScenarioWindow, late: u32, failed: u32, workers: u32) -> Vec<EngineRequest> {
+pub(super) fn prefect_requests(
+    at: ScenarioWindow,
+    late: u32,
+    failed: u32,
+    workers: u32,
+) -> Vec<EngineRequest> {
     let samples = [
         ("prefect.flow_runs", "gauge", late, json!({"work_pool": "etl", "state": "Late"})),
         ("prefect.flow_runs", "gauge", 30, json!({"work_pool": "etl", "state": "Pending"})),
         ("prefect.flow_runs_failed", "increase", failed, json!({"work_pool": "etl"})),
         ("prefect.workers_online", "gauge", workers, json!({"work_pool": "etl"})),
     ];
-    polled(at, "prefect", &samples)
+    poller_requests(at, "prefect", &samples)
 }
 
-pub(super) fn dagster(
+pub(super) fn dagster_requests(
     at: ScenarioWindow,
     queued: u32,
     failed: u32,
@@ -194,7 +203,7 @@ pub(super) fn dagster(
             json!({"daemon": "QUEUED_RUN_COORDINATOR"}),
         ),
     ];
-    polled(at, "dagster", &samples)
+    poller_requests(at, "dagster", &samples)
 }
 
 /// Builds an OpenLineage event for one run of an Airflow task. Each run belongs to a separate DAG run.
@@ -216,7 +225,7 @@ fn event_time(at: ScenarioWindow) -> String {
 
 /// Returns the lineage events of a task that reads a table and then updates it. Its first run overlaps no
 /// other run. Two more runs overlap each other during the incident.
-pub(super) fn race(at: ScenarioWindow, table: &str, pool: &str) -> Vec<EngineRequest> {
+pub(super) fn race_events(at: ScenarioWindow, table: &str, pool: &str) -> Vec<EngineRequest> {
     let task = json!({"task_id": "recount", "pool": pool, "upstream_task_ids": "[]"});
     let dataset = json!([{"namespace": "postgres://db:5432", "name": format!("warehouse.public.{table}")}]);
     let query = format!(
@@ -264,7 +273,7 @@ pub(super) fn pool_deadlock(at: ScenarioWindow) -> Vec<EngineRequest> {
 
 /// Builds the export of an application with an OpenTelemetry SDK, for the policy files whose series belong to
 /// no particular engine.
-fn application(metrics: Vec<Metric>) -> Vec<EngineRequest> {
+fn application_export(metrics: Vec<Metric>) -> Vec<EngineRequest> {
     vec![EngineRequest::otlp(
         &[("service.name", "app"), ("telemetry.sdk.name", "opentelemetry")],
         "app",
@@ -278,13 +287,13 @@ fn counter(at: ScenarioWindow, name: &str, labels: LabelPairs<'_>, normal: u32, 
 }
 
 /// Returns the series of `actions.toml`, which all show their symptom in the incident.
-pub(super) fn everything_fails(at: ScenarioWindow) -> Vec<EngineRequest> {
+pub(super) fn all_symptoms_requests(at: ScenarioWindow) -> Vec<EngineRequest> {
     // The bounds that OpenTelemetry's semantic conventions recommend for request durations.
     const BOUNDS: [f64; 14] =
         [0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1.0, 2.5, 5.0, 7.5, 10.0];
     let export = ExportTimes::new(at);
     let durations = [(0.8, INITIAL_COUNT + at.total(20, 0)), (6.0, at.total(0, 20))];
-    application(vec![
+    application_export(vec![
         export.gauge("queue.waiting", &[], at.pick(5, 80)),
         export.gauge("database.connections", &[], at.pick(100, 190)),
         export.gauge("source.healthy", &[("job", "flaky")], at.pick(1, 0)),
@@ -299,7 +308,7 @@ pub(super) fn everything_fails(at: ScenarioWindow) -> Vec<EngineRequest> {
 }
 
 pub(super) fn rate_limited_source(at: ScenarioWindow) -> Vec<EngineRequest> {
-    application(vec![
+    application_export(vec![
         counter(at, "partner.answers", &[("status", "200")], 10, 5),
         counter(at, "partner.answers", &[("status", "429")], 0, 5),
     ])
@@ -307,8 +316,8 @@ pub(super) fn rate_limited_source(at: ScenarioWindow) -> Vec<EngineRequest> {
 
 /// Returns the metrics of a queue of 4.5 s jobs. The jobs normally need 5 slots, and three times as many
 /// arrive during the incident.
-pub(super) fn job_queue(at: ScenarioWindow) -> Vec<EngineRequest> {
-    application(vec![
+pub(super) fn job_queue_requests(at: ScenarioWindow) -> Vec<EngineRequest> {
+    application_export(vec![
         counter(at, "queue.arrivals", &[], 10, 30),
         counter(at, "queue.completions", &[], 10, 30),
         counter(at, "queue.work_seconds", &[], 45, 135),
@@ -318,9 +327,9 @@ pub(super) fn job_queue(at: ScenarioWindow) -> Vec<EngineRequest> {
 
 /// Returns the metrics of a service whose requests take 0.2 s. Four times as many requests arrive during the
 /// incident.
-pub(super) fn service(at: ScenarioWindow) -> Vec<EngineRequest> {
+pub(super) fn service_requests(at: ScenarioWindow) -> Vec<EngineRequest> {
     let export = ExportTimes::new(at);
-    application(vec![
+    application_export(vec![
         counter(at, "api.requests", &[], 100, 400),
         counter(at, "api.answers", &[], 100, 400),
         counter(at, "api.work_seconds", &[], 20, 80),

@@ -3,8 +3,9 @@
 use super::{
     bodies::EngineRequest,
     engines::{
-        AirflowFault, ArgoFault, TemporalFault, airflow, argo, dagster, dead, everything_fails, job_queue,
-        pool_deadlock, prefect, race, rate_limited_source, service, temporal,
+        AirflowFault, ArgoFault, TemporalFault, airflow_requests, all_symptoms_requests, argo_requests,
+        dagster_requests, drop_during_incident, job_queue_requests, pool_deadlock, prefect_requests,
+        race_events, rate_limited_source, service_requests, temporal_requests,
     },
     timeline::ScenarioWindow,
 };
@@ -83,7 +84,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "everything fails at once",
         targets: "",
         minutes: [1, 4, 12],
-        engine: everything_fails,
+        engine: all_symptoms_requests,
         expected: &[
             ("backlog", ExpectedReaction::Plan(Goal::State("6 slots"))),
             ("database-is-busy", ExpectedReaction::Plan(Goal::State("6"))),
@@ -102,7 +103,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "a backlog",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| airflow(at, AirflowFault::Backlog("extract_pool")),
+        engine: |at| airflow_requests(at, AirflowFault::Backlog("extract_pool")),
         expected: &[("extract-backlog", ExpectedReaction::Plan(Goal::State("6 slots")))],
     },
     PolicyScenario {
@@ -110,7 +111,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "the scheduler hangs",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| airflow(at, AirflowFault::Hang),
+        engine: |at| airflow_requests(at, AirflowFault::Hang),
         expected: &[("scheduler-silent", ExpectedReaction::Finding)],
     },
     PolicyScenario {
@@ -118,7 +119,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "the scheduler is dead",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| dead(at, airflow(at, AirflowFault::Nothing)),
+        engine: |at| drop_during_incident(at, airflow_requests(at, AirflowFault::Nothing)),
         expected: &[("scheduler-silent", ExpectedReaction::Finding)],
     },
     PolicyScenario {
@@ -126,7 +127,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "the scheduler hangs",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| airflow(at, AirflowFault::Hang),
+        engine: |at| airflow_requests(at, AirflowFault::Hang),
         expected: &[("scheduler-silent", ExpectedReaction::Plan(Goal::Notice))],
     },
     PolicyScenario {
@@ -134,7 +135,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "the scheduler is dead",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| dead(at, airflow(at, AirflowFault::Nothing)),
+        engine: |at| drop_during_incident(at, airflow_requests(at, AirflowFault::Nothing)),
         expected: &[("scheduler-silent", ExpectedReaction::Plan(Goal::Notice))],
     },
     PolicyScenario {
@@ -142,7 +143,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "a task is killed",
         targets: "",
         minutes: [1, 2, 32],
-        engine: |at| airflow(at, AirflowFault::KilledTask),
+        engine: |at| airflow_requests(at, AirflowFault::KilledTask),
         expected: &[
             ("nightly-load-keeps-failing", ExpectedReaction::Plan(Goal::State("paused"))),
             ("nightly-load-was-paused", ExpectedReaction::Plan(Goal::Notice)),
@@ -153,7 +154,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "a task is killed",
         targets: DAGS,
         minutes: [1, 2, 32],
-        engine: |at| airflow(at, AirflowFault::KilledTask),
+        engine: |at| airflow_requests(at, AirflowFault::KilledTask),
         expected: &[(
             "keeps-failing@airflow/dag/nightly_load",
             ExpectedReaction::Plan(Goal::State("paused")),
@@ -164,7 +165,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "a backlog in a pool without a label",
         targets: POOLS,
         minutes: [1, 2, 1],
-        engine: |at| airflow(at, AirflowFault::Backlog("extract_pool")),
+        engine: |at| airflow_requests(at, AirflowFault::Backlog("extract_pool")),
         expected: &[(
             "pool-backlog@airflow/pool/extract_pool",
             ExpectedReaction::Plan(Goal::State("4 slots")),
@@ -175,7 +176,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "a backlog in a pool with a space in its name",
         targets: POOLS,
         minutes: [1, 2, 1],
-        engine: |at| airflow(at, AirflowFault::Backlog("nightly_etl")),
+        engine: |at| airflow_requests(at, AirflowFault::Backlog("nightly_etl")),
         expected: &[("pool-backlog@airflow/pool/nightly", ExpectedReaction::Plan(Goal::State("3 slots")))],
     },
     PolicyScenario {
@@ -183,7 +184,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "pods are pending",
         targets: "",
         minutes: [6, 4, 8],
-        engine: |at| argo(at, ArgoFault::PendingPods),
+        engine: |at| argo_requests(at, ArgoFault::PendingPods),
         expected: &[
             ("pods-wait", ExpectedReaction::Plan(Goal::State("paused"))),
             ("pods-fit", ExpectedReaction::Restore(Goal::State("running"))),
@@ -194,7 +195,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "workflows fail",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| argo(at, ArgoFault::Failures),
+        engine: |at| argo_requests(at, ArgoFault::Failures),
         expected: &[("workflows-fail", ExpectedReaction::Finding)],
     },
     PolicyScenario {
@@ -202,7 +203,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "no controller leads",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| argo(at, ArgoFault::NoLeader),
+        engine: |at| argo_requests(at, ArgoFault::NoLeader),
         expected: &[("no-leader", ExpectedReaction::Finding)],
     },
     PolicyScenario {
@@ -210,7 +211,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "all controllers are dead",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| dead(at, argo(at, ArgoFault::Nothing)),
+        engine: |at| drop_during_incident(at, argo_requests(at, ArgoFault::Nothing)),
         expected: &[("controller-silent", ExpectedReaction::Finding)],
     },
     PolicyScenario {
@@ -218,7 +219,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "activities wait, then the load is light",
         targets: "",
         minutes: [1, 2, 12],
-        engine: |at| temporal(at, TemporalFault::LongWaits),
+        engine: |at| temporal_requests(at, TemporalFault::LongWaits),
         expected: &[
             ("ingest-waits", ExpectedReaction::Plan(Goal::State("4 slots"))),
             ("ingest-idle", ExpectedReaction::Restore(Goal::State("3 slots"))),
@@ -229,7 +230,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "activities wait, then the queue is empty",
         targets: "",
         minutes: [1, 2, 12],
-        engine: |at| temporal(at, TemporalFault::LongWaitsThenEmpty),
+        engine: |at| temporal_requests(at, TemporalFault::LongWaitsThenEmpty),
         expected: &[
             ("ingest-waits", ExpectedReaction::Plan(Goal::State("4 slots"))),
             ("ingest-idle", ExpectedReaction::Restore(Goal::State("3 slots"))),
@@ -240,7 +241,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "waits stay below the threshold",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| temporal(at, TemporalFault::ShortWaits),
+        engine: |at| temporal_requests(at, TemporalFault::ShortWaits),
         expected: &[],
     },
     PolicyScenario {
@@ -248,7 +249,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "activities fail",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| temporal(at, TemporalFault::Failures),
+        engine: |at| temporal_requests(at, TemporalFault::Failures),
         expected: &[("ingest-fails", ExpectedReaction::Finding)],
     },
     PolicyScenario {
@@ -256,7 +257,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "all workers are dead",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| dead(at, temporal(at, TemporalFault::Nothing)),
+        engine: |at| drop_during_incident(at, temporal_requests(at, TemporalFault::Nothing)),
         expected: &[("ingest-without-workers", ExpectedReaction::Finding)],
     },
     PolicyScenario {
@@ -264,7 +265,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "runs are late",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| prefect(at, at.pick(1, 25), 0, 2),
+        engine: |at| prefect_requests(at, at.pick(1, 25), 0, 2),
         expected: &[("etl-late", ExpectedReaction::Plan(Goal::State("8 slots")))],
     },
     PolicyScenario {
@@ -272,7 +273,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "runs fail",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| prefect(at, 1, at.pick(0, 4), 2),
+        engine: |at| prefect_requests(at, 1, at.pick(0, 4), 2),
         expected: &[("etl-fails", ExpectedReaction::Finding)],
     },
     PolicyScenario {
@@ -280,7 +281,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "no worker is online",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| prefect(at, 1, 0, at.pick(2, 0)),
+        engine: |at| prefect_requests(at, 1, 0, at.pick(2, 0)),
         expected: &[("etl-without-workers", ExpectedReaction::Finding)],
     },
     PolicyScenario {
@@ -288,7 +289,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "the server is down",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| dead(at, prefect(at, 1, 0, 2)),
+        engine: |at| drop_during_incident(at, prefect_requests(at, 1, 0, 2)),
         expected: &[("prefect-silent", ExpectedReaction::Finding)],
     },
     PolicyScenario {
@@ -296,7 +297,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "runs are queued",
         targets: "",
         minutes: [1, 2, 11],
-        engine: |at| dagster(at, at.pick(0, 25), 0, 15),
+        engine: |at| dagster_requests(at, at.pick(0, 25), 0, 15),
         expected: &[
             ("runs-wait", ExpectedReaction::Plan(Goal::State("8 slots"))),
             ("nothing-waits", ExpectedReaction::Restore(Goal::State("4 slots"))),
@@ -307,7 +308,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "runs fail",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| dagster(at, 0, at.pick(0, 4), 15),
+        engine: |at| dagster_requests(at, 0, at.pick(0, 4), 15),
         expected: &[("runs-fail", ExpectedReaction::Finding)],
     },
     PolicyScenario {
@@ -315,7 +316,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "a daemon is dead",
         targets: "",
         minutes: [1, 3, 1],
-        engine: |at| dagster(at, 0, 0, at.pick(15, 15 + at.total(0, 10))),
+        engine: |at| dagster_requests(at, 0, 0, at.pick(15, 15 + at.total(0, 10))),
         expected: &[("daemon-dead", ExpectedReaction::Finding)],
     },
     PolicyScenario {
@@ -323,7 +324,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "the web server is down",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| dead(at, dagster(at, 0, 0, 15)),
+        engine: |at| drop_during_incident(at, dagster_requests(at, 0, 0, 15)),
         expected: &[("dagster-silent", ExpectedReaction::Finding)],
     },
     PolicyScenario {
@@ -331,7 +332,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "two writers in one pool overlap",
         targets: "",
         minutes: [2, 2, 61],
-        engine: |at| race(at, "stock", "stock_writers"),
+        engine: |at| race_events(at, "stock", "stock_writers"),
         expected: &[
             ("stock-race", ExpectedReaction::Plan(Goal::State("1 slot"))),
             ("stock-quiet", ExpectedReaction::Restore(Goal::State("8 slots"))),
@@ -342,7 +343,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "two writers without a pool overlap",
         targets: "",
         minutes: [2, 2, 1],
-        engine: |at| race(at, "orders", "default_pool"),
+        engine: |at| race_events(at, "orders", "default_pool"),
         expected: &[("race-without-shared-pool", ExpectedReaction::Plan(Goal::Notice))],
     },
     PolicyScenario {
@@ -372,7 +373,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "the load triples",
         targets: "",
         minutes: [3, 4, 4],
-        engine: job_queue,
+        engine: job_queue_requests,
         expected: &[("workers-by-load", ExpectedReaction::ScaleUpAndDown)],
     },
     PolicyScenario {
@@ -380,7 +381,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "the load quadruples",
         targets: "",
         minutes: [2, 3, 16],
-        engine: service,
+        engine: service_requests,
         expected: &[
             ("workers-by-load", ExpectedReaction::ScaleUp),
             ("requests-wait", ExpectedReaction::Plan(Goal::State("short"))),

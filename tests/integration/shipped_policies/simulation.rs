@@ -94,8 +94,11 @@ impl ScenarioReplica {
             key,
         };
         let cycle = Cycle::new(config).expect("the genesis is valid");
-        let mut monitor = Monitor::new(MonitorParameters::of(genesis.rules, &genesis.parameters), START);
-        monitor.name_sources(genesis.named_sources().into_iter().cloned().collect());
+        let mut monitor = Monitor::new(
+            MonitorParameters::from_cluster_parameters(genesis.rules, &genesis.parameters),
+            START,
+        );
+        monitor.set_named_sources(genesis.named_sources().into_iter().cloned().collect());
         monitor.select(Arc::clone(cycle.state().selection()));
         Self {
             histories: genesis.policies.iter().map(|_| Vec::new()).collect(),

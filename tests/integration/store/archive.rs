@@ -6,7 +6,7 @@ use axum::Extension;
 use quorate_api::{Plans, client::ReplicaClient};
 use quorate_documents::fixtures;
 use quorate_execute::feed::Feed;
-use quorate_replica::api::{router, testing::api_over};
+use quorate_replica::api::{router, testing::api_with_feed};
 use quorate_runtime::http::client::HttpClient;
 use quorate_store::ArchiveReader;
 use quorate_types::{Envelope, from_strict_json};
@@ -38,7 +38,7 @@ async fn store(plans: &[Certified<Plan>]) -> (StoreWriter, String) {
 async fn serve(in_memory: &[Certified<Plan>], database: &str) -> ReplicaClient {
     let mut feed = Feed::new(fixtures::verified_root(), in_memory.first().map(|_| target()));
     in_memory.iter().for_each(|plan| assert!(feed.log_plan(plan.clone())));
-    let (api, _) = api_over(tokio::sync::watch::channel(Arc::new(feed)).1);
+    let (api, _) = api_with_feed(tokio::sync::watch::channel(Arc::new(feed)).1);
     let routes = router(api).layer(Extension(Arc::new(ArchiveReader::new(database))));
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));

@@ -38,7 +38,7 @@ async fn large_windows_come_back_exactly_and_are_packed_only_under_rules_2() {
             .await
             .expect("the block has the next height");
         for window in &windows {
-            assert_eq!(store.values(window.window.start(WINDOW)).await, values_of(window));
+            assert_eq!(store.values(window.window.start(WINDOW)).await, expected_stored_values(window));
         }
         assert_eq!(store.windows().await, windows.each_ref().map(StoredWindow::from));
         let statistics = async |table| {

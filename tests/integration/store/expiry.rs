@@ -38,7 +38,7 @@ async fn store_five_days() -> (StoreWriter, String) {
                 regret: AdviceOutcome::Unknown,
             },
             FoldChange::PlanLogged(plan.clone().into()),
-            logged(receipt(plan.digest(), ReceiptOutcome::Applied {}, height)),
+            receipt_logged_change(receipt(plan.digest(), ReceiptOutcome::Applied {}, height)),
         ];
         writer.apply(&block(height, changes), SIGNED_VIEW).await.expect("the block has the next height");
     }
@@ -66,7 +66,7 @@ async fn everything_but_the_audit_trail_expires_with_the_windows() {
 }
 
 #[tokio::test]
-async fn no_series_expires_while_a_window_from_an_earlier_program_remains() {
+async fn no_series_expires_while_a_window_stored_by_an_older_version_remains() {
     let (mut writer, url) = store_five_days().await;
     let as_an_earlier_program = "UPDATE merged_windows SET marks_series = DEFAULT WHERE height = 3;
                                  UPDATE series SET last_used = NULL WHERE name = 'day 3'";

@@ -61,15 +61,16 @@ pub(super) struct StoredFinding {
 }
 
 impl TableReader {
-    async fn rows(&self, query: String) -> Vec<PgRow> {
+    async fn query_rows(&self, query: String) -> Vec<PgRow> {
         let mut connection = PgConnection::connect(&self.0).await.expect("the server answers");
         sqlx::query(AssertSqlSafe(query)).fetch_all(&mut connection).await.expect("the tables are there")
     }
 
     /// Returns the height, digest and agreed time of the newest applied block.
-    pub(super) async fn applied(&self) -> (i64, Vec<u8>, i64) {
-        let rows =
-            self.rows("SELECT height, digest, to_unix_ms(agreed_time) FROM applied_height".into()).await;
+    pub(super) async fn newest_applied_block(&self) -> (i64, Vec<u8>, i64) {
+        let rows = self
+            .query_rows("SELECT height, digest, to_unix_ms(agreed_time) FROM applied_height".into())
+            .await;
         (rows[0].get(0), rows[0].get(1), rows[0].get(2))
     }
 
@@ -85,7 +86,7 @@ impl TableReader {
             envelope: row.get("envelope"),
             logged_at: UnixMillis::new(row.get::<i64, _>("logged_at").unsigned_abs()),
         };
-        self.rows(query.into()).await.iter().map(plan).collect()
+        self.query_rows(query.into()).await.iter().map(plan).collect()
     }
 
     /// Returns the state of the only stored plan.
@@ -104,7 +105,7 @@ impl TableReader {
         );
         let state = |row: &PgRow, column| serde_json::from_str(row.get(column)).expect("a state in JSON");
         let receipt = |row: &PgRow| (row.get(0), state(row, 1), state(row, 2), row.get(3));
-        self.rows(query).await.iter().map(receipt).collect()
+        self.query_rows(query).await.iter().map(receipt).collect()
     }
 
     /// Returns all closed windows, oldest first.
@@ -114,7 +115,7 @@ impl TableReader {
                             finality, reporters, partial_reporters, missed_sources::text
                      FROM merged_windows ORDER BY start_at";
         let mut windows = Vec::new();
-        for row in self.rows(query.into()).await {
+        for row in self.query_rows(query.into()).await {
             windows.push(StoredWindow {
                 cycle: row.get("cycle"),
                 index: row.get("window_index"),
@@ -140,7 +141,7 @@ impl TableReader {
             since: row.get("since"),
             learned_interval_ms: row.get("learned_interval_ms"),
         };
-        self.rows(query).await.iter().map(reading).collect()
+        self.query_rows(query).await.iter().map(reading).collect()
     }
 
     /// Returns every statistic of every series in the window that starts at `start`.
@@ -155,7 +156,7 @@ impl TableReader {
                 interval_from_columns(row, ["low", "median", "high"]).expect("the columns are not null");
             ((row.get("key"), row.get("statistic")), ends)
         };
-        self.rows(query).await.iter().map(value).collect()
+        self.query_rows(query).await.iter().map(value).collect()
     }
 
     /// Returns all findings, newest first.
@@ -171,27 +172,27 @@ impl TableReader {
             window: row.get("window_index"),
             since: row.get("since"),
             observed: interval_from_columns(row, ["observed_low", "observed_median", "observed_high"]),
-            against: row.get::<Option<&str>, _>("against").map(nanos),
+            against: row.get::<Option<&str>, _>("against").map(parse_billionths),
             claim: row.get::<Option<&str>, _>("claim").map(|json| serde_json::from_str(json).expect("JSON")),
         };
-        self.rows(query.into()).await.iter().map(finding).collect()
+        self.query_rows(query.into()).await.iter().map(finding).collect()
     }
 
     /// Returns the number, body and envelope of the newest certified head.
     pub(super) async fn head(&self) -> Option<(i64, Vec<u8>, Vec<u8>)> {
         let query = "SELECT number, body, envelope FROM heads WHERE envelope IS NOT NULL ORDER BY number DESC LIMIT 1";
-        self.rows(query.into()).await.first().map(|row| (row.get(0), row.get(1), row.get(2)))
+        self.query_rows(query.into()).await.first().map(|row| (row.get(0), row.get(1), row.get(2)))
     }
 }
 
 /// Parses a `numeric(39, 9)` as billionths. Postgres prints nine decimal places, so removing the point is
 /// enough.
-fn nanos(decimal: &str) -> i128 {
+fn parse_billionths(decimal: &str) -> i128 {
     decimal.replacen('.', "", 1).parse().expect("a number of billionths")
 }
 
 fn interval_from_columns(row: &PgRow, columns: [&str; 3]) -> Option<[i128; 3]> {
-    let [low, median, high] = columns.map(|column| row.get::<Option<&str>, _>(column).map(nanos));
+    let [low, median, high] = columns.map(|column| row.get::<Option<&str>, _>(column).map(parse_billionths));
     Some([low?, median?, high?])
 }
 
@@ -203,7 +204,7 @@ fn milliseconds(time: UnixMillis) -> i64 {
     i64::try_from(time.as_millis()).expect("the time fits in an i64")
 }
 
-fn number(number: u64) -> i64 {
+fn to_i64(number: u64) -> i64 {
     i64::try_from(number).expect("a small number")
 }
 
@@ -221,7 +222,7 @@ impl From<&IndicatorReading> for StoredReading {
             kind: kind.to_owned(),
             value: value.map(interval_nanos),
             since: since.map(milliseconds),
-            learned_interval_ms: learned.map(number),
+            learned_interval_ms: learned.map(to_i64),
         }
     }
 }
@@ -236,8 +237,8 @@ impl From<&MergedWindow> for StoredWindow {
             of_kind.map(|(replica, _)| i32::from(replica.as_u16())).collect()
         };
         Self {
-            cycle: number(closed.cycle.number()),
-            index: number(closed.window.index()),
+            cycle: to_i64(closed.cycle.number()),
+            index: to_i64(closed.window.index()),
             closed_at: milliseconds(closed.closed_at),
             finality: closed.finality.as_str().to_owned(),
             reporters: reporters(false),
@@ -261,12 +262,12 @@ fn missed_sources(closed: &MergedWindow) -> Option<String> {
 }
 
 impl StoredFinding {
-    pub(super) fn of(cycle: u64, finding: &Finding) -> Self {
+    pub(super) fn from_finding(cycle: u64, finding: &Finding) -> Self {
         Self {
-            cycle: number(cycle),
+            cycle: to_i64(cycle),
             policy: finding.policy.clone(),
             symptom: finding.symptom.as_str().to_owned(),
-            window: number(finding.window.index()),
+            window: to_i64(finding.window.index()),
             since: milliseconds(finding.since),
             observed: finding.observed.as_ref().map(interval_nanos),
             against: finding.against.map(Quantity::as_nanos),
@@ -276,7 +277,7 @@ impl StoredFinding {
 }
 
 /// Returns the values that the store should hold for the window's series.
-pub(super) fn values_of(closed: &MergedWindow) -> StoredValues {
+pub(super) fn expected_stored_values(closed: &MergedWindow) -> StoredValues {
     let of_series = |(key, statistics): (&SeriesKey, &BTreeMap<_, Interval>)| {
         let key = borsh::to_vec(key).expect("writing to memory does not fail");
         let value = |(statistic, interval): (&quorate_documents::policy::Statistic, &Interval)| {

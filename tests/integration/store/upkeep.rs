@@ -60,7 +60,7 @@ async fn a_replica_keeps_its_database_in_the_next_epoch_with_a_new_index_and_new
 }
 
 #[tokio::test]
-async fn a_signed_height_never_falls_and_counts_only_until_an_earlier_program_stores_a_block() {
+async fn the_signed_height_never_decreases_but_is_ignored_after_an_older_version_stores_a_block() {
     let (mut writer, _, url) = fresh_store().await;
     writer.note_signed(SIGNED_VIEW, Height::new(120));
     writer.apply(&block(1, vec![]), SIGNED_VIEW).await.expect("the block has the next height");
@@ -298,7 +298,7 @@ async fn a_leftover_detached_partition_is_dropped_and_its_day_accepts_rows_again
         .await
         .expect("the block has the next height");
     writer.sweep(keep, MIDNIGHT).await.expect("no other session holds a lock");
-    assert_eq!(writer.drop_leftovers().await.expect("no other session holds a lock").dropped, 0);
+    assert_eq!(writer.drop_detached_partitions().await.expect("no other session holds a lock").dropped, 0);
     let mut other = PgConnection::connect(&url).await.expect("the server answers");
     sqlx::raw_sql("ALTER TABLE readings DETACH PARTITION readings_20261120")
         .execute(&mut other)
@@ -315,7 +315,7 @@ async fn a_leftover_detached_partition_is_dropped_and_its_day_accepts_rows_again
         .execute(&mut *reading)
         .await
         .expect("the request gets a response");
-    let refused = writer.drop_leftovers().await.expect_err("the table is being read");
+    let refused = writer.drop_detached_partitions().await.expect_err("the table is being read");
     assert_eq!(refused.failure_kind(), StoreFailureKind::Locked, "{refused:?}");
     reading.rollback().await.expect("the server answers");
     assert_eq!(writer.sweep(keep, MIDNIGHT).await.expect("no other session holds a lock").dropped, 1);
@@ -327,7 +327,7 @@ async fn a_leftover_detached_partition_is_dropped_and_its_day_accepts_rows_again
 }
 
 #[tokio::test]
-async fn rows_of_the_earlier_tables_are_still_there_after_the_upgrade() {
+async fn rows_of_an_older_schema_survive_the_migration() {
     let url = fresh_database().await;
     let mut connection = PgConnection::connect(&url).await.expect("the server answers");
     sqlx::migrate!().run_to(18, &mut connection).await.expect("the earlier tables");
@@ -384,12 +384,12 @@ async fn rows_of_the_earlier_tables_are_still_there_after_the_upgrade() {
 }
 
 /// The database of replica 0 in `data/released/41e5dad`, as `pg_dump --inserts` wrote it.
-const RELEASED: &[u8] = include_bytes!("../../data/released/41e5dad/tables.sql.gz");
+const RELEASED_DATABASE_DUMP: &[u8] = include_bytes!("../../data/released/41e5dad/tables.sql.gz");
 
 #[tokio::test]
 async fn a_database_of_the_first_release_opens_with_all_its_rows() {
     let (url, mut rows) = (fresh_database().await, String::new());
-    GzDecoder::new(RELEASED).read_to_string(&mut rows).expect("it is text");
+    GzDecoder::new(RELEASED_DATABASE_DUMP).read_to_string(&mut rows).expect("it is text");
     let mut connection = PgConnection::connect(&url).await.expect("the server answers");
     sqlx::raw_sql(AssertSqlSafe(rows)).execute(&mut connection).await.expect("rows of that release");
     let tables =
@@ -400,7 +400,7 @@ async fn a_database_of_the_first_release_opens_with_all_its_rows() {
     }
 
     let root = include_bytes!("../../data/released/41e5dad/root.json");
-    let committee = VerifiedRoot::first(root).expect("its owners signed it").committee().clone();
+    let committee = VerifiedRoot::verify_first(root).expect("its owners signed it").committee().clone();
     let replica = ReplicaIndex::new(0);
     let key = committee.key(replica).expect("it has replicas").id();
     let identity =
@@ -416,7 +416,7 @@ async fn a_database_of_the_first_release_opens_with_all_its_rows() {
 }
 
 #[tokio::test]
-async fn the_dashboards_queries_are_answered_by_these_tables() {
+async fn the_dashboard_queries_run_against_the_schema() {
     let (mut writer, _, url) = fresh_store().await;
     writer.set_budget(budget::PACKING);
     writer

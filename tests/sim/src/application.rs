@@ -71,7 +71,7 @@ fn ends_epoch(body: &[u8], epoch: Epoch) -> bool {
 /// Extracts the next root from the command that ended an epoch. Returns `None` unless the owner signed it.
 #[must_use]
 pub fn next_root(body: &[u8]) -> Option<Root> {
-    let next = Envelope::from_json(&EpochEndProof::next_in(body)?).ok()?;
+    let next = Envelope::from_json(&EpochEndProof::decode_next_root_chunk(body)?).ok()?;
     next.verify(ROOT_TYPE, &[owner().public()], 1).ok()?;
     from_strict_json(next.unverified_body()).ok()
 }

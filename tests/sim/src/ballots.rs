@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::requests::{OWNERS_NEEDED, acts_for, operator_name};
+use crate::requests::{OWNERS_NEEDED, operator_name, owner_of_operator};
 use quorate_documents::policy::Policy;
 use quorate_knowledge::{log::change::PolicyChange, operator_request::OperatorAction};
 use quorate_types::{Digest, UnixMillis};
@@ -41,7 +41,7 @@ impl Ballots {
     pub(crate) fn allows(&self, by: u8, request: &OperatorAction) -> bool {
         match request {
             OperatorAction::ChangePolicies { in_force, policies, .. } => {
-                let wanted = policies.policies(&self.in_force);
+                let wanted = policies.resolve(&self.in_force);
                 *in_force == self.in_force() && wanted.is_some_and(|wanted| wanted != self.in_force)
             }
             OperatorAction::WithdrawPolicies {} => self.votes.contains_key(&by),
@@ -67,12 +67,12 @@ impl Ballots {
         match request {
             OperatorAction::ChangePolicies { policies, .. } => {
                 let wanted =
-                    policies.policies(&self.in_force).expect("the request was checked before it was applied");
+                    policies.resolve(&self.in_force).expect("the request was checked before it was applied");
                 self.votes.insert(by, (wanted.clone(), until));
                 self.votes.retain(|_, (_, until)| now.is_none_or(|now| now <= *until));
                 let alike = self.votes.iter().filter(|(_, (other, _))| *other == wanted);
                 let signers: BTreeSet<u8> = alike.map(|(by, _)| *by).collect();
-                let owners: BTreeSet<String> = signers.iter().map(|by| acts_for(*by)).collect();
+                let owners: BTreeSet<String> = signers.iter().map(|by| owner_of_operator(*by)).collect();
                 if owners.len() >= OWNERS_NEEDED {
                     (self.in_force, self.unreported_signers) = (wanted, Some(signers));
                     self.votes.clear();

@@ -26,13 +26,13 @@ pub const HEADING: &str = "| r1 | detected (seconds) | responses | highest threa
 
 /// Returns a scenario with only honest replicas and no faults.
 #[must_use]
-pub fn fault_free(replicas: usize, protocol: Protocol) -> Scenario {
+pub fn fault_free_scenario(replicas: usize, protocol: Protocol) -> Scenario {
     let everybody: Vec<_> = (0..).map(ReplicaIndex::new).take(replicas).collect();
     Scenario {
         protocol,
         adversaries_report: true,
         errands: turn_responses_on(&everybody).into(),
-        telemetry: Some(Arc::new(SimulatedTelemetry::of_seed(1, FAULT_DURATION_MS, true))),
+        telemetry: Some(Arc::new(SimulatedTelemetry::from_seed(1, FAULT_DURATION_MS, true))),
         ..baseline_scenario(replicas, FAULT_DURATION_MS)
     }
 }
@@ -48,7 +48,7 @@ pub struct ConductRow {
 }
 
 /// Runs the scenario of every row of the conduct table with the given protocol.
-pub fn rows(protocol: Protocol) -> impl Iterator<Item = ConductRow> {
+pub fn run_all_rows(protocol: Protocol) -> impl Iterator<Item = ConductRow> {
     let (other, for_ms) = (ReplicaIndex::new(2), FAULT_DURATION_MS);
     let crash = |away_ms| {
         (60_000, ScenarioFault::Crash { replica: SUBJECT, after_outputs: 0, crash: Crash::Power, away_ms })
@@ -61,14 +61,21 @@ pub fn rows(protocol: Protocol) -> impl Iterator<Item = ConductRow> {
         ("honest, 600 ms slower", vec![(0, ScenarioFault::Slow { replica: SUBJECT, by_ms: 600, for_ms })]),
         ("honest, no link to r2", vec![cut(SUBJECT, other), cut(other, SUBJECT)]),
     ];
-    let honest = failures
-        .into_iter()
-        .map(move |(name, faults)| (name.to_owned(), Scenario { faults, ..fault_free(4, protocol) }));
+    let honest = failures.into_iter().map(move |(name, faults)| {
+        (name.to_owned(), Scenario { faults, ..fault_free_scenario(4, protocol) })
+    });
     let adversaries = AdversaryKind::ALL.into_iter().map(move |kind| {
         let name =
             kind.to_possible_value().map(|value| format!("`{}`", value.get_name())).unwrap_or_default();
         let adversaries_report = kind != AdversaryKind::LyingReporter;
-        (name, Scenario { adversaries: vec![(SUBJECT, kind)], adversaries_report, ..fault_free(4, protocol) })
+        (
+            name,
+            Scenario {
+                adversaries: vec![(SUBJECT, kind)],
+                adversaries_report,
+                ..fault_free_scenario(4, protocol)
+            },
+        )
     });
     honest.chain(adversaries).map(|(name, scenario)| ConductRow {
         name,
@@ -114,7 +121,7 @@ impl ConductRow {
 
     /// Returns the milliseconds from the first detection of evidence until all replicas had logged it.
     #[must_use]
-    pub fn evidence_took_ms(&self) -> Option<u64> {
+    pub fn evidence_latency_ms(&self) -> Option<u64> {
         let logged = self.outcome.chronicle.entries.values().find(|entry| !entry.proven.is_empty())?;
         logged.known_ms.checked_sub(self.outcome.chronicle.witnessed_ms?)
     }
@@ -122,7 +129,7 @@ impl ConductRow {
     /// Returns the longest delay, in milliseconds, from the end of a window until all replicas had recorded a
     /// misbehaviour pattern that an adversary showed in that window.
     #[must_use]
-    pub fn patterns_took_ms(&self) -> Option<u64> {
+    pub fn pattern_latency_ms(&self) -> Option<u64> {
         let began = self
             .outcome
             .chronicle
@@ -163,12 +170,13 @@ impl fmt::Display for ConductRow {
 
 /// Renders the conduct table, followed by a summary of detection latencies.
 #[must_use]
-pub fn table(rows: &[ConductRow]) -> String {
+pub fn render_table(rows: &[ConductRow]) -> String {
     let lines: Vec<String> = rows.iter().map(ConductRow::to_string).collect();
-    let [evidence, patterns] = [ConductRow::evidence_took_ms, ConductRow::patterns_took_ms].map(|took| {
-        let times = || rows.iter().filter_map(took);
-        format!("{} to {} ms", times().min().unwrap_or(0), times().max().unwrap_or(0))
-    });
+    let [evidence, patterns] =
+        [ConductRow::evidence_latency_ms, ConductRow::pattern_latency_ms].map(|took| {
+            let times = || rows.iter().filter_map(took);
+            format!("{} to {} ms", times().min().unwrap_or(0), times().max().unwrap_or(0))
+        });
     format!(
         "{HEADING}\n{}\n\nAll replicas had logged the first evidence {evidence} after one detected it, \
          and had recorded an adversary's patterns {patterns} after the end of their window.\n",

@@ -74,7 +74,7 @@ impl ConductHistory {
         let harm = entry
             .facts
             .iter()
-            .find(|fact| is_penalty(fact) && fact.replica().is_some_and(|it| scenario.is_sound(it)));
+            .find(|fact| is_penalty(fact) && fact.replica().is_some_and(|it| scenario.is_correct(it)));
         harm.map(|fact| format!("a correct replica was penalized: {fact}"))
     }
 

@@ -43,7 +43,7 @@ impl ControlDriver {
             operators: operators(),
         });
         let cycle = cycle.expect("the genesis is sound");
-        let root = cycle.root();
+        let root = cycle.snapshot_root_digest();
         Self {
             cycle,
             telemetry,
@@ -64,7 +64,7 @@ impl ControlDriver {
     pub(crate) fn commit(&mut self, block: &Arc<Block>) {
         self.cycle.commit(block);
         if !block.payload().is_empty() {
-            self.root = self.cycle.root();
+            self.root = self.cycle.snapshot_root_digest();
         }
     }
 
@@ -100,7 +100,7 @@ impl ControlDriver {
     /// Replaces the replicated state with the snapshot of a certified checkpoint.
     pub(crate) fn install(&mut self, snapshot: &[u8]) -> Result<(), String> {
         self.cycle.install(snapshot).map_err(|error| error.to_string())?;
-        self.root = self.cycle.root();
+        self.root = self.cycle.snapshot_root_digest();
         Ok(())
     }
 
@@ -123,14 +123,14 @@ impl ControlDriver {
     }
 
     /// Returns the largest number of endorsements stored for any one peer.
-    pub(crate) fn kept_endorsements(&self) -> usize {
+    pub(crate) fn max_endorsements_per_peer(&self) -> usize {
         self.cycle.max_endorsements_per_peer()
     }
 
     /// Returns the view timeout adjustment that follows from the replicas' conduct, if it changed since the
     /// last call.
-    pub(crate) fn new_caution(&mut self) -> Option<TimerAdjustment> {
-        let caution = self.cycle.caution();
+    pub(crate) fn take_timer_adjustment(&mut self) -> Option<TimerAdjustment> {
+        let caution = self.cycle.timer_adjustment();
         (std::mem::replace(&mut self.caution, caution.clone()) != caution).then_some(caution)
     }
 
@@ -159,7 +159,7 @@ impl ControlDriver {
         self.next_tick_ms =
             now_ms + ReportSchedule::check_interval(&self.cycle.state().genesis().parameters).as_millis();
         let now = self.clock(now_ms);
-        while let Some(window) = self.reporting.due(now) {
+        while let Some(window) = self.reporting.take_due_window(now) {
             // The engines send no telemetry after the last window.
             if window <= self.telemetry.last_window() {
                 let (summary, unseen) = self.telemetry.observed_window(window, self.me);

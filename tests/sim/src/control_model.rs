@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     ballots::Ballots,
-    requests::{OPERATORS, acts_for, agent_key, is_admissible, operator_key, operator_name, target},
+    requests::{OPERATORS, agent_key, is_admissible, operator_key, operator_name, owner_of_operator, target},
     telemetry::{TARGETS, approvals, owner},
 };
 use quorate_cycle::FoldedBlock;
@@ -184,7 +184,7 @@ impl ControlModel {
         self.height = height;
         let mut logged = Vec::new();
         for change in &folded.changes {
-            self.count(change);
+            self.count_change(change);
             self.apply_change(change, &mut logged).map_err(|what| format!("height {height}: {what}"))?;
         }
         self.ballots.check_all_reported().map_err(|what| format!("height {height}: {what}"))?;
@@ -241,7 +241,7 @@ impl ControlModel {
     fn apply_change(&mut self, change: &FoldChange, logged: &mut Vec<NewlyLoggedPlan>) -> Result<(), String> {
         use ConductFact::{ResponseBegan, ResponseEnded};
         use ConductResponse::QuarantineProposed;
-        self.note_setback(change);
+        self.record_plan_failure(change);
         match change {
             FoldChange::TimeMoved(now) => {
                 let rises = self.now.is_none_or(|before| before < *now);
@@ -312,7 +312,7 @@ impl ControlModel {
         }
     }
 
-    const fn count(&mut self, change: &FoldChange) {
+    const fn count_change(&mut self, change: &FoldChange) {
         let counts = &mut self.counts;
         match change {
             FoldChange::OperatorRequestLogged { .. } => counts.requests += 1,
@@ -403,14 +403,14 @@ impl ControlModel {
         if expired || self.counters.get(&key).is_some_and(|last| signed.counter <= *last) {
             return RequestVerdict::Stale;
         }
-        let owns = |book: &TargetModel| book.owner == acts_for(by);
+        let owns = |book: &TargetModel| book.owner == owner_of_operator(by);
         let may = match &signed.request {
             OperatorAction::Stop { .. } => true,
             OperatorAction::Resume { targets, seen } => {
-                let lifts = |book: &TargetModel| !book.lifted_by(by, seen).is_empty();
+                let lifts = |book: &TargetModel| !book.stops_lifted_by(by, seen).is_empty();
                 match targets {
-                    TargetSelection::All(_) => self.selected(targets).any(lifts),
-                    TargetSelection::These(_) => self.selected(targets).all(lifts),
+                    TargetSelection::All(_) => self.selected_targets(targets).any(lifts),
+                    TargetSelection::These(_) => self.selected_targets(targets).all(lifts),
                 }
             }
             OperatorAction::BindAgent { target, ed25519, replaces } => {
@@ -435,7 +435,7 @@ impl ControlModel {
             }
             OperatorAction::Approve { target, plan } => self
                 .pending_approval(target, *plan)
-                .is_some_and(|question| !question.approved_for.contains(&acts_for(by))),
+                .is_some_and(|question| !question.approved_for.contains(&owner_of_operator(by))),
             OperatorAction::Reject { target, plan } => self.pending_approval(target, *plan).is_some(),
             OperatorAction::Conduct { motion: Motion::Quarantine { replica } } => {
                 self.proposed.contains(replica)
@@ -445,7 +445,7 @@ impl ControlModel {
         if may { RequestVerdict::Accepted } else { RequestVerdict::NotPermitted }
     }
 
-    fn note_setback(&mut self, change: &FoldChange) {
+    fn record_plan_failure(&mut self, change: &FoldChange) {
         let failed = ReceiptOutcome::Refused { why: Refusal::TargetFailed };
         let target = if let FoldChange::Target { target, .. } = change {
             Some(target)
@@ -464,12 +464,13 @@ impl ControlModel {
     fn may_end_backoff(&self, by: u8, request: &OperatorAction) -> bool {
         let OperatorAction::Resume { targets, seen } = request else { return false };
         let is_permitted = |book: &TargetModel| {
-            let may_wait = book.had_setback && book.stopped_by.is_empty() && book.owner == acts_for(by);
-            may_wait || !book.lifted_by(by, seen).is_empty()
+            let may_wait =
+                book.had_setback && book.stopped_by.is_empty() && book.owner == owner_of_operator(by);
+            may_wait || !book.stops_lifted_by(by, seen).is_empty()
         };
         match targets {
-            TargetSelection::All(_) => self.selected(targets).any(is_permitted),
-            TargetSelection::These(_) => self.selected(targets).all(is_permitted),
+            TargetSelection::All(_) => self.selected_targets(targets).any(is_permitted),
+            TargetSelection::These(_) => self.selected_targets(targets).all(is_permitted),
         }
     }
 
@@ -483,7 +484,7 @@ impl ControlModel {
         book.approval.as_ref().filter(is_open).filter(|_| is_newest)
     }
 
-    fn selected<'a>(&'a self, targets: &'a TargetSelection) -> impl Iterator<Item = &'a TargetModel> {
+    fn selected_targets<'a>(&'a self, targets: &'a TargetSelection) -> impl Iterator<Item = &'a TargetModel> {
         self.targets.iter().filter(|(target, _)| is_selected(targets, target)).map(|(_, book)| book)
     }
 
@@ -503,7 +504,7 @@ impl ControlModel {
                 }
                 OperatorAction::Resume { targets, seen } if is_selected(targets, target) => {
                     book.resume(by, seen, cycle);
-                    book.had_setback &= book.owner != acts_for(by) || !book.stopped_by.is_empty();
+                    book.had_setback &= book.owner != owner_of_operator(by) || !book.stopped_by.is_empty();
                 }
                 OperatorAction::BindAgent { target: of, ed25519, replaces } if of == target => {
                     if let Some(replaced) = replaces {
@@ -519,7 +520,7 @@ impl ControlModel {
                     book.bound.extend(bind.map(|key| Digest::of(key.as_bytes())));
                 }
                 OperatorAction::Approve { target: of, .. } if of == target => {
-                    let owner = acts_for(by);
+                    let owner = owner_of_operator(by);
                     if let Some(question) = &mut book.approval {
                         if owner == book.owner {
                             question.answer = ExpectedApproval::Yes;
@@ -589,16 +590,16 @@ impl TargetModel {
     /// Returns the operators whose stops are lifted when operator `by` resumes the target. An operator lifts
     /// its own stop, or all stops if it acts for the target's owner. `seen` holds each operator's newest stop
     /// counter that `by` has seen, and newer stops remain.
-    fn lifted_by(&self, by: u8, seen: &BTreeMap<KeyId, u64>) -> BTreeSet<KeyId> {
+    fn stops_lifted_by(&self, by: u8, seen: &BTreeMap<KeyId, u64>) -> BTreeSet<KeyId> {
         let own = operator_key(by).public().id();
-        let may_all = self.owner == acts_for(by);
+        let may_all = self.owner == owner_of_operator(by);
         let stops = self.stopped_by.iter().filter(|(of, _)| may_all || **of == own);
         stops.filter(|(of, counter)| seen.get(of) >= Some(counter)).map(|(of, _)| *of).collect()
     }
 
     fn resume(&mut self, by: u8, seen: &BTreeMap<KeyId, u64>, cycle: u64) {
         let was_stopped = !self.stopped_by.is_empty();
-        let lifted = self.lifted_by(by, seen);
+        let lifted = self.stops_lifted_by(by, seen);
         self.stopped_by.retain(|of, _| !lifted.contains(of));
         if self.stopped_by.is_empty() && was_stopped {
             self.resumed_cycle = cycle;

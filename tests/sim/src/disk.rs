@@ -148,7 +148,7 @@ impl SimDisk {
         let mut state = self.0.borrow_mut();
         state.has_failed = false;
         match crash {
-            Crash::Process => state.forget_dropped(),
+            Crash::Process => state.discard_unwritten_data(),
             Crash::Power => state.lose_power(),
         }
     }
@@ -162,7 +162,11 @@ impl SimDisk {
         durable.map(|(_, file)| &file.bytes[..file.synced]).any(|synced| contains(synced, bytes))
     }
 
-    fn with<T>(&self, name: &str, work: impl FnOnce(&mut SimDiskState) -> Option<T>) -> Result<T, DiskError> {
+    fn with_state<T>(
+        &self,
+        name: &str,
+        work: impl FnOnce(&mut SimDiskState) -> Option<T>,
+    ) -> Result<T, DiskError> {
         work(&mut self.0.borrow_mut())
             .ok_or_else(|| DiskError::Io { name: name.to_owned(), error: "no such file or range".to_owned() })
     }
@@ -177,7 +181,7 @@ fn contains(whole: &[u8], part: &[u8]) -> bool {
 
 impl SimDiskState {
     /// Discards data left in memory by a failed sync, because a restarted process reads what is on the disk.
-    fn forget_dropped(&mut self) -> bool {
+    fn discard_unwritten_data(&mut self) -> bool {
         let Self { files, fault_counts, stream, .. } = self;
         let mut lost = false;
         for file in files.values_mut().filter(|file| file.dropped) {
@@ -270,7 +274,7 @@ impl Disk for SimDisk {
         if self.0.borrow().full {
             return self.0.borrow_mut().fail(name, true);
         }
-        self.with(name, |state| {
+        self.with_state(name, |state| {
             let new = !state.files.contains_key(name);
             state.files.entry(name.to_owned()).or_default();
             new.then_some(())
@@ -281,7 +285,7 @@ impl Disk for SimDisk {
         if self.0.borrow().full {
             return self.0.borrow_mut().append_when_full(name, bytes);
         }
-        self.with(name, |state| {
+        self.with_state(name, |state| {
             state.files.get_mut(name)?.bytes.extend_from_slice(bytes);
             Some(())
         })
@@ -289,7 +293,7 @@ impl Disk for SimDisk {
 
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {
         let fails = std::mem::take(&mut self.0.borrow_mut().next_sync_fails);
-        self.with(name, |state| {
+        self.with_state(name, |state| {
             let file = state.files.get_mut(name)?;
             file.dropped |= fails;
             if !file.dropped {
@@ -302,7 +306,7 @@ impl Disk for SimDisk {
     }
 
     fn sync_folder(&mut self) -> Result<(), DiskError> {
-        self.with("", |state| {
+        self.with_state("", |state| {
             state.durable_names = state.files.keys().cloned().collect();
             state.removed.clear();
             Some(())
@@ -310,18 +314,18 @@ impl Disk for SimDisk {
     }
 
     fn len(&self, name: &str) -> Result<u64, DiskError> {
-        self.with(name, |state| Some(state.files.get(name)?.bytes.len() as u64))
+        self.with_state(name, |state| Some(state.files.get(name)?.bytes.len() as u64))
     }
 
     fn read(&self, name: &str, offset: u64, bytes: usize) -> Result<Vec<u8>, DiskError> {
-        self.with(name, |state| {
+        self.with_state(name, |state| {
             let from = usize::try_from(offset).ok()?;
             state.files.get(name)?.bytes.get(from..from.checked_add(bytes)?).map(<[u8]>::to_vec)
         })
     }
 
     fn truncate(&mut self, name: &str, bytes: u64) -> Result<(), DiskError> {
-        self.with(name, |state| {
+        self.with_state(name, |state| {
             let file = state.files.get_mut(name)?;
             let length = usize::try_from(bytes).ok().filter(|length| *length <= file.bytes.len())?;
             if length < file.synced {
@@ -335,7 +339,7 @@ impl Disk for SimDisk {
     }
 
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
-        self.with(name, |state| {
+        self.with_state(name, |state| {
             let file = state.files.remove(name)?;
             state.removed.insert(name.to_owned(), file);
             Some(())

@@ -28,7 +28,7 @@ use self::{
     byzantine::ByzantineMember,
     events::EpochEvent,
     loss::QuorumLoss,
-    roots::{key, members_of, public},
+    roots::{key, members_of, public_key},
 };
 use crate::{
     adversary::AdversaryKind,
@@ -186,7 +186,7 @@ pub fn run_traced(seed: u64, trace: Option<&mut dyn FnMut(&str)>) -> Result<Epoc
     });
     let is_honest = |who: &u8| traitor.as_ref().is_none_or(|traitor| traitor.who != *who);
     let slow = REMAINING_MEMBERS.into_iter().rfind(is_honest).filter(|_| chance.chance(500));
-    let first = roots::first(COMMITTEES[0]);
+    let first = roots::first_root(COMMITTEES[0]);
     let person = |who| {
         (
             who,
@@ -206,7 +206,7 @@ pub fn run_traced(seed: u64, trace: Option<&mut dyn FnMut(&str)>) -> Result<Epoc
         sequence: 0,
         events: BTreeMap::new(),
         members: honest.map(person).collect(),
-        loss: QuorumLoss::of(traitor.as_ref().map(|traitor| traitor.who)),
+        loss: QuorumLoss::choose_lost_members(traitor.as_ref().map(|traitor| traitor.who)),
         traitor,
         slow,
         actual_roots: Roots::new(first.clone()),
@@ -225,7 +225,7 @@ pub fn run_traced(seed: u64, trace: Option<&mut dyn FnMut(&str)>) -> Result<Epoc
 impl EpochSimulation {
     fn run(&mut self, mut trace: Option<&mut dyn FnMut(&str)>) -> Result<EpochRunStats, String> {
         for member in self.members.keys().copied().collect::<Vec<_>>() {
-            self.enter(member, None)?;
+            self.enter_epoch(member, None)?;
         }
         self.push(POLL_INTERVAL_MS, EpochEvent::Beat);
         while let Some(((at_ms, _), event)) = self.events.pop_first() {
@@ -240,7 +240,8 @@ impl EpochSimulation {
             if at_ms > END_MS {
                 let stands = |(who, at): (&u8, &EpochMember)| {
                     let core = at.node.as_ref().and_then(SimNode::core);
-                    let core = core.map(|core| (core.view(), core.committed_height(), core.transfer()));
+                    let core =
+                        core.map(|core| (core.view(), core.committed_height(), core.transfer_progress()));
                     format!("{who} in epoch {}: {core:?}", at.epoch())
                 };
                 let stand: Vec<String> = self.members.iter().map(stands).collect();
@@ -258,13 +259,13 @@ impl EpochSimulation {
         Err("the event queue is empty, but the run has not finished".to_owned())
     }
 
-    fn newest(&self) -> u64 {
+    fn newest_epoch(&self) -> u64 {
         self.actual_roots.newest().committee().epoch().number()
     }
 
     /// Returns whether the last committee has applied all client commands and agrees on the state.
     fn has_converged(&self) -> bool {
-        let newest = self.newest();
+        let newest = self.newest_epoch();
         if !self.waiting.is_empty() || newest < COMMITTEES.len() as u64 {
             return false;
         }
@@ -292,7 +293,7 @@ impl EpochSimulation {
 
     fn config(root: &VerifiedRoot, who: u8) -> Option<Config> {
         Some(Config {
-            me: root.committee().index_of(public(who))?,
+            me: root.committee().index_of(public_key(who))?,
             committee: Arc::new(root.committee().clone()),
             key: key(who),
             times: ViewTimes::default(),
@@ -302,7 +303,7 @@ impl EpochSimulation {
 
     /// Starts a member in the latest epoch that it has learned of. The member starts from that epoch's
     /// initial state if the state is available.
-    fn enter(&mut self, who: u8, state: Option<StateSnapshot>) -> Result<(), String> {
+    fn enter_epoch(&mut self, who: u8, state: Option<StateSnapshot>) -> Result<(), String> {
         let Some(member) = self.members.get_mut(&who) else { return Ok(()) };
         let (root, epoch, now_ms) = (Arc::clone(member.root()), member.epoch(), self.now_ms);
         // A replica may have the final state even if a peer's notification arrived before it detected the end
@@ -312,7 +313,7 @@ impl EpochSimulation {
         if let Some(traitor) = &mut self.traitor
             && let Some(config) = Self::config(&root, traitor.who)
         {
-            traitor.enter(epoch, config);
+            traitor.enter_epoch(epoch, config);
         }
         let Some(config) = Self::config(&root, who) else { return Ok(()) };
         let stream = u64::from(who) + 100 * epoch;
@@ -342,7 +343,7 @@ impl EpochSimulation {
         let Some(member) = self.members.get_mut(&who) else { return Ok(false) };
         let (ended, bytes) =
             (member.epoch(), borsh::to_vec(ending).expect("writing to memory does not fail"));
-        match member.chain.follow(&bytes, member.progress()) {
+        match member.chain.advance_epoch(&bytes, member.progress()) {
             Ok(()) => {}
             Err(_) if from_traitor => return Ok(false),
             // A lost replica that came back may have committed more than those that closed the epoch.
@@ -350,11 +351,11 @@ impl EpochSimulation {
             Err(error) => return Err(format!("member {who} rejected the ending of its epoch: {error}")),
         }
         let (next, epoch) = (member.root(), member.chain.epoch());
-        if self.actual_roots.of(epoch).is_none() && !from_traitor {
+        if self.actual_roots.for_epoch(epoch).is_none() && !from_traitor {
             self.actual_roots.push(VerifiedRoot::clone(next));
             self.endings.insert(ended, ending.clone());
         }
-        if self.actual_roots.of(epoch).is_none_or(|root| root.committee() != next.committee()) {
+        if self.actual_roots.for_epoch(epoch).is_none_or(|root| root.committee() != next.committee()) {
             return Err(format!("member {who} accepted the wrong committee for epoch {epoch}"));
         }
         Ok(true)

@@ -264,7 +264,7 @@ impl Invariants {
 
     /// Returns counts of the operator and agent actions that took effect.
     #[must_use]
-    pub const fn orders(&self) -> ControlCounts {
+    pub const fn control_counts(&self) -> ControlCounts {
         self.orders.counts()
     }
 
@@ -282,12 +282,12 @@ impl Invariants {
     }
 
     /// Records a command that a client submitted.
-    pub fn submitted(&mut self, command: &Command) {
+    pub fn record_submitted(&mut self, command: &Command) {
         self.submitted.insert(command.digest());
     }
 
     /// Records an adversary's message. Its commands count as submitted, and its blocks are stored.
-    pub fn adversary_sent(&mut self, words: &WirePayload) {
+    pub fn record_adversary_message(&mut self, words: &WirePayload) {
         let WirePayload::Consensus(message) = words else { return };
         match message {
             Message::Proposal(proposal) => {
@@ -418,7 +418,7 @@ impl Invariants {
     }
 
     /// Records that a replica started, which resets its application state.
-    pub fn started(&mut self, replica: ReplicaIndex) {
+    pub fn record_start(&mut self, replica: ReplicaIndex) {
         self.applied.remove(&replica);
         self.received_timeouts.remove(&replica);
     }

@@ -47,7 +47,7 @@ impl RecoveryBounds {
     /// # Panics
     /// Panics if `replicas` is not a valid committee size.
     #[must_use]
-    pub fn of(protocol: Protocol, replicas: usize) -> Self {
+    pub fn for_committee(protocol: Protocol, replicas: usize) -> Self {
         let size = CommitteeSize::new(replicas).expect("every case has a valid committee size");
         let (views, dead) = match protocol {
             Protocol::HotStuff2 => (size.faults() + size.one_honest(), size.faults()),
@@ -91,7 +91,7 @@ impl LivenessCase {
     #[must_use]
     pub fn run(self, protocol: Protocol) -> LivenessResult {
         let Self { name, replicas, scenarios } = self;
-        let bounds = RecoveryBounds::of(protocol, replicas);
+        let bounds = RecoveryBounds::for_committee(protocol, replicas);
         let mut recovered = LivenessResult {
             name,
             replicas,
@@ -152,11 +152,11 @@ pub fn cases() -> Vec<LivenessCase> {
     cases.push(changing_partitions());
     for replicas in [4, 7] {
         cases.push(hidden_locks(replicas));
-        cases.push(all_lose_power(replicas));
-        cases.push(one_slow(replicas));
-        cases.push(impatient(replicas));
+        cases.push(power_loss_case(replicas));
+        cases.push(one_slow_replica_case(replicas));
+        cases.push(early_timeouts_case(replicas));
     }
-    cases.push(bursts());
+    cases.push(command_bursts_case());
     cases.push(LivenessCase {
         name: "each replica timed out in a different view, then all lost power, one permanently",
         replicas: 4,
@@ -286,7 +286,7 @@ fn hidden_locks(replicas: usize) -> LivenessCase {
 
 /// Builds the case of f adversaries that time out every view before it starts, even after the other faults
 /// end.
-fn impatient(replicas: usize) -> LivenessCase {
+fn early_timeouts_case(replicas: usize) -> LivenessCase {
     let LivenessCase { scenarios, .. } = hidden_locks(replicas);
     let with_impatient = |mut scenario: Scenario| {
         scenario.adversaries.iter_mut().for_each(|(_, kind)| *kind = AdversaryKind::Impatient);
@@ -298,7 +298,7 @@ fn impatient(replicas: usize) -> LivenessCase {
 
 /// Builds the case of a burst of more commands than fit in a block, split between two replicas so that
 /// neither has a full block of its own.
-fn bursts() -> LivenessCase {
+fn command_bursts_case() -> LivenessCase {
     let scenario = |first: usize| {
         let mut scenario = baseline_scenario(4, 1_000);
         let submission = |index| ClientSubmission { at_ms: 999, at: replica(index), body: Vec::new() };
@@ -313,7 +313,7 @@ fn bursts() -> LivenessCase {
 }
 
 /// Builds the case in which all replicas lose power at once, at different points in their processing.
-fn all_lose_power(replicas: usize) -> LivenessCase {
+fn power_loss_case(replicas: usize) -> LivenessCase {
     let scenario = |outputs: u64| {
         let mut scenario = with_client_load(baseline_scenario(replicas, 6_000));
         scenario.seed = outputs;
@@ -330,7 +330,7 @@ fn all_lose_power(replicas: usize) -> LivenessCase {
 }
 
 /// Builds the case of one permanently slow replica, with delays both below and above the view timeout.
-fn one_slow(replicas: usize) -> LivenessCase {
+fn one_slow_replica_case(replicas: usize) -> LivenessCase {
     let scenario = |(index, by_ms): (usize, u64)| {
         let mut scenario = with_client_load(baseline_scenario(replicas, 5_000));
         let slow = |for_ms| ScenarioFault::Slow { replica: replica(index), by_ms, for_ms };

@@ -134,8 +134,8 @@ fn run_liveness_cases() -> io::Result<bool> {
 fn run_conduct_table() -> io::Result<bool> {
     let mut all = true;
     for protocol in Protocol::ALL {
-        let rows: Vec<_> = conduct::rows(protocol).collect();
-        write!(io::stdout(), "\n{}:\n\n{}", protocol.name(), conduct::table(&rows))?;
+        let rows: Vec<_> = conduct::run_all_rows(protocol).collect();
+        write!(io::stdout(), "\n{}:\n\n{}", protocol.name(), conduct::render_table(&rows))?;
         for (row, violation) in rows.iter().filter_map(|row| Some((row, row.outcome.violation.as_ref()?))) {
             all = false;
             writeln!(io::stdout(), "{}: {violation}", row.name)?;
@@ -147,8 +147,8 @@ fn run_conduct_table() -> io::Result<bool> {
 /// Runs the selected seeds. Returns whether they kept every invariant and committed enough non-empty blocks.
 fn simulate(arguments: &SimArgs) -> io::Result<bool> {
     let report = match arguments.run.seed {
-        Some(seed) => one_seed(seed, arguments)?,
-        None => many_seeds(arguments)?,
+        Some(seed) => run_one_seed(seed, arguments)?,
+        None => run_many_seeds(arguments)?,
     };
     write!(io::stdout(), "{}", report.details())?;
     // A single seed may be idle, so activity is only checked for a range of seeds.
@@ -172,7 +172,7 @@ fn scenario(seed: u64, arguments: &SimArgs) -> Scenario {
     Scenario { protocol, ..scenario }
 }
 
-fn one_seed(seed: u64, arguments: &SimArgs) -> io::Result<SimulationReport> {
+fn run_one_seed(seed: u64, arguments: &SimArgs) -> io::Result<SimulationReport> {
     let scenario = scenario(seed, arguments);
     let outcome =
         if arguments.run.trace { print_trace(|trace| run_traced(scenario, trace))? } else { run(scenario) };
@@ -190,10 +190,10 @@ fn print_trace<T>(run: impl FnOnce(&mut dyn FnMut(&str)) -> T) -> io::Result<T> 
     failed.map_or(Ok(outcome), Err)
 }
 
-fn many_seeds(arguments: &SimArgs) -> io::Result<SimulationReport> {
+fn run_many_seeds(arguments: &SimArgs) -> io::Result<SimulationReport> {
     let mut report = SimulationReport::default();
     let is_violation = |outcome: &SeedOutcome| outcome.violation.is_some();
-    in_parallel(
+    run_in_parallel(
         arguments.run,
         |seed| run(scenario(seed, arguments)),
         is_violation,
@@ -215,7 +215,7 @@ fn many_seeds(arguments: &SimArgs) -> io::Result<SimulationReport> {
 
 /// Runs the seeds in parallel and passes each outcome to `collect`. Runs share no state, so parallelism does
 /// not affect an outcome.
-fn in_parallel<T: Send>(
+fn run_in_parallel<T: Send>(
     seeds: SeedArgs,
     run: impl Fn(u64) -> T + Sync,
     is_violation: impl Fn(&T) -> bool + Sync,
@@ -247,7 +247,7 @@ fn in_parallel<T: Send>(
 }
 
 /// Runs a range of seeds, or a single seed with optional tracing, and passes each outcome to `collect`.
-fn each_seed<T: Send>(
+fn run_each_seed<T: Send>(
     seeds: SeedArgs,
     run: impl Fn(u64, Option<&mut dyn FnMut(&str)>) -> T + Sync,
     is_violation: impl Fn(&T) -> bool + Sync,
@@ -256,7 +256,7 @@ fn each_seed<T: Send>(
     match seeds.seed {
         Some(seed) if seeds.trace => collect(print_trace(|trace| run(seed, Some(trace)))?),
         Some(seed) => collect(run(seed, None)),
-        None => in_parallel(seeds, |seed| run(seed, None), is_violation, collect),
+        None => run_in_parallel(seeds, |seed| run(seed, None), is_violation, collect),
     }
 }
 
@@ -272,7 +272,7 @@ fn protocol_flag(protocol: Option<Protocol>) -> String {
 /// Runs the whole-loop simulation. Returns whether no seed violated an invariant.
 fn simulate_whole_loop(seeds: SeedArgs) -> io::Result<bool> {
     let mut summary = whole_loop::LoopSummary::default();
-    each_seed(
+    run_each_seed(
         seeds,
         |seed, trace| {
             trace.map_or_else(|| whole_loop::run(seed), |trace| whole_loop::run_traced(seed, trace))
@@ -290,7 +290,7 @@ fn simulate_whole_loop(seeds: SeedArgs) -> io::Result<bool> {
 /// Runs the stress scenarios. Returns whether no seed violated an invariant.
 fn simulate_stress(seeds: SeedArgs, protocol: Option<Protocol>) -> io::Result<bool> {
     let (mut report, command) = (SimulationReport::default(), format!("stress{}", protocol_flag(protocol)));
-    each_seed(
+    run_each_seed(
         seeds,
         |seed, trace| match trace {
             Some(trace) => run_traced(stress::scenario(seed, protocol), trace),
@@ -309,7 +309,7 @@ fn simulate_stress(seeds: SeedArgs, protocol: Option<Protocol>) -> io::Result<bo
 /// Runs the multi-epoch simulation. Returns whether no seed violated an invariant.
 fn simulate_epochs(seeds: SeedArgs) -> io::Result<bool> {
     let (mut all, mut runs, mut violations) = (epochs::EpochRunStats::default(), 0, 0);
-    each_seed(
+    run_each_seed(
         seeds,
         |seed, trace| (seed, epochs::run_traced(seed, trace)),
         |(_, outcome)| outcome.is_err(),

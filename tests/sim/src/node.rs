@@ -288,7 +288,7 @@ impl SimNode {
     ///
     /// # Errors
     /// Fails if the core rejects the input.
-    pub fn connected(&mut self, now_ms: u64, peer: ReplicaIndex) -> Result<(), InputRejection> {
+    pub fn on_connected(&mut self, now_ms: u64, peer: ReplicaIndex) -> Result<(), InputRejection> {
         let now = self.clock.reading_at(now_ms);
         let Some(running) = &mut self.running else { return Ok(()) };
         if let Some(control) = &mut running.control {
@@ -306,8 +306,8 @@ impl SimNode {
         let now = self.clock.reading_at(now_ms);
         let Some(running) = &mut self.running else { return Ok(()) };
         if let Some(control) = &mut running.control {
-            control.tick(now_ms, running.core.observed());
-            if let Some(caution) = control.new_caution() {
+            control.tick(now_ms, running.core.conduct_counts());
+            if let Some(caution) = control.take_timer_adjustment() {
                 running.core.handle(now, Input::Caution(caution))?;
             }
         }
@@ -325,7 +325,7 @@ impl SimNode {
     pub fn step(&mut self, now_ms: u64) -> Result<Option<NodeEffect>, String> {
         let now = self.clock.reading_at(now_ms);
         let Some(running) = self.running.as_mut() else { return Ok(None) };
-        let Some(next) = running.next() else { return Ok(None) };
+        let Some(next) = running.next_output() else { return Ok(None) };
         match &mut self.scheduled_crash {
             Some((0, crash)) => {
                 let crash = *crash;
@@ -467,7 +467,7 @@ impl SimNode {
     /// Returns how much history the replica's journal retains.
     #[must_use]
     pub fn retained_history(&self) -> Option<HistoryStats> {
-        self.running.as_ref().map(|running| running.history.kept())
+        self.running.as_ref().map(|running| running.history.retention_stats())
     }
 
     /// Returns the sequence number of a target's latest logged plan, or 0 if it has none.
@@ -479,9 +479,9 @@ impl SimNode {
 
     /// Returns the largest number of endorsements stored for any one peer.
     #[must_use]
-    pub fn kept_endorsements(&self) -> usize {
+    pub fn max_endorsements_per_peer(&self) -> usize {
         let control = self.running.as_ref().and_then(|running| running.control.as_ref());
-        control.map_or(0, ControlDriver::kept_endorsements)
+        control.map_or(0, ControlDriver::max_endorsements_per_peer)
     }
 
     /// Returns the replica's simulated disk.
@@ -505,7 +505,7 @@ enum NextNodeOutput {
 }
 
 impl RunningNode {
-    fn next(&mut self) -> Option<NextNodeOutput> {
+    fn next_output(&mut self) -> Option<NextNodeOutput> {
         if let Some((to, words)) = self.sending.pop_front() {
             return Some(NextNodeOutput::Send(to, words));
         }
@@ -530,7 +530,7 @@ impl RunningNode {
 
     fn write_signing_record(&mut self, seal: &SigningRecord) -> Result<(), String> {
         let seal = borsh::to_vec(seal).map_err(|error| error.to_string())?;
-        self.history.note(&seal).map_err(|error| error.to_string())?;
+        self.history.append_note(&seal).map_err(|error| error.to_string())?;
         self.needs_sync = true;
         Ok(())
     }
@@ -553,9 +553,9 @@ impl RunningNode {
         if plant == Some(InjectedBug::NamesAnotherState) {
             state.push(0);
         }
-        let state = StateSnapshot::cut(&state, CHUNK_BYTES).map_err(|error| error.to_string())?;
+        let state = StateSnapshot::with_chunk_size(&state, CHUNK_BYTES).map_err(|error| error.to_string())?;
         let chunks = end.map(Arc::from).into_iter().chain(state.chunks().iter().cloned());
-        StateSnapshot::of_chunks(chunks.collect()).map_err(|error| error.to_string())
+        StateSnapshot::from_chunks(chunks.collect()).map_err(|error| error.to_string())
     }
 
     /// Takes a snapshot and passes its ID to the consensus core, if a checkpoint is due at this block or the
@@ -578,7 +578,7 @@ impl RunningNode {
         let notes = notes.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
         let state = snapshot.id();
         self.history.stage_snapshot(height, snapshot, notes);
-        let installed = self.core.installed();
+        let installed = self.core.installed_height();
         let input = match heirs {
             Some(heirs) => {
                 Input::Ends { end: EpochEnd { last: committed.clone(), heirs }, snapshot: state, installed }
@@ -618,12 +618,12 @@ impl RunningNode {
                 self.sync(plant)?;
                 Ok(NodeEffect::Sent { to, words })
             }
-            NextNodeOutput::Core(output) => self.core_output(output, now, config, plant),
-            NextNodeOutput::Cycle(output) => self.cycle_output(output, now, config, plant),
+            NextNodeOutput::Core(output) => self.execute_core_output(output, now, config, plant),
+            NextNodeOutput::Cycle(output) => self.execute_cycle_output(output, now, config, plant),
         }
     }
 
-    fn cycle_output(
+    fn execute_cycle_output(
         &mut self,
         output: CycleOutput,
         now: Millis,
@@ -659,7 +659,7 @@ impl RunningNode {
         })
     }
 
-    fn core_output(
+    fn execute_core_output(
         &mut self,
         output: Output,
         now: Millis,
@@ -707,7 +707,7 @@ impl RunningNode {
                 Err("the core requested a state reload, but the state never diverged".to_owned())
             }
             Output::Stable { checkpoint, restated, reload: false } => {
-                let written = self.history.stable(checkpoint.clone(), &restated);
+                let written = self.history.write_stable_checkpoint(checkpoint.clone(), &restated);
                 written.map_err(|error| error.to_string())?;
                 Ok(NodeEffect::Stable(checkpoint))
             }
@@ -723,17 +723,17 @@ impl RunningNode {
             }
             Output::Evidence(evidence) => {
                 if let Some(control) = &mut self.control {
-                    control.cycle().accuse(Evidence::clone(&evidence));
+                    control.cycle().submit_evidence(Evidence::clone(&evidence));
                 }
                 Ok(NodeEffect::Witnessed(evidence))
             }
             Output::ServeFromJournal { to, request } => {
                 self.sync(plant)?;
-                reply_effect(to, self.history.answer(&request))
+                reply_effect(to, self.history.answer_block_request(&request))
             }
             Output::ServeChunks { to, request } => {
                 self.sync(plant)?;
-                reply_effect(to, self.history.chunks(&request))
+                reply_effect(to, self.history.answer_chunk_request(&request))
             }
         }
     }
@@ -753,14 +753,14 @@ fn remaining_members(committee: &Committee, end: &[u8]) -> Result<ContinuingMemb
     let keys = next.replicas.iter().map(|replica| PublicKey::from_bytes(replica.ed25519.as_bytes()));
     let keys = keys.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
     let next = Committee::new(next.cluster, next.epoch, keys).map_err(|error| error.to_string())?;
-    Ok(ContinuingMembers::of(committee, &next))
+    Ok(ContinuingMembers::from_committees(committee, &next))
 }
 
 /// Decodes the application and control cycle state from a snapshot, skipping the chunk that records the
 /// epoch's ending.
 fn read_state(snapshot: &StateSnapshot) -> Result<(DigestApplication, Option<Vec<u8>>), String> {
     let chunks = snapshot.chunks();
-    let is_end = chunks.first().is_some_and(|chunk| EpochEndProof::next_in(chunk).is_some());
+    let is_end = chunks.first().is_some_and(|chunk| EpochEndProof::decode_next_root_chunk(chunk).is_some());
     borsh::from_slice(&chunks[usize::from(is_end)..].concat()).map_err(|error| error.to_string())
 }
 

@@ -73,7 +73,7 @@ pub fn operator_key(index: u8) -> SecretKey {
 
 /// Returns the owner for which an operator acts.
 #[must_use]
-pub fn acts_for(index: u8) -> String {
+pub fn owner_of_operator(index: u8) -> String {
     owner(usize::from(index.min(1)))
 }
 
@@ -107,7 +107,11 @@ pub fn is_admissible(key: Digest) -> bool {
 
 /// Schedules the requests with which operators of both owners vote for a conduct proposal at `at_ms`.
 #[must_use]
-pub fn pass_motion(motion: &Motion, at_ms: u64, everybody: &[ReplicaIndex]) -> [ScheduledRequest; 2] {
+pub fn schedule_conduct_vote(
+    motion: &Motion,
+    at_ms: u64,
+    everybody: &[ReplicaIndex],
+) -> [ScheduledRequest; 2] {
     [0, 1].map(|by| {
         let request = OperatorAction::Conduct { motion: motion.clone() };
         let what = RequestKind::Request { by, request, lasts: Millis::from_secs(3_600), overlooks: None };
@@ -124,7 +128,7 @@ pub fn turn_responses_on(everybody: &[ReplicaIndex]) -> [ScheduledRequest; 2] {
         quarantine_ms: Millis::from_secs(240),
         ..ConductSettings::default()
     };
-    pass_motion(&Motion::Settings { settings }, 0, everybody)
+    schedule_conduct_vote(&Motion::Settings { settings }, 0, everybody)
 }
 
 /// Returns the operators of the simulated root.
@@ -133,7 +137,7 @@ pub fn operators() -> Operators {
     let operator = |index| Operator {
         name: operator_name(index),
         key: operator_key(index).public(),
-        owner: acts_for(index),
+        owner: owner_of_operator(index),
     };
     Operators::new((0..OPERATORS).map(operator), &[], OWNERS_NEEDED)
 }
@@ -156,7 +160,12 @@ pub fn target(index: usize) -> TargetId {
 
 /// Generates the operator requests of a run, in time order.
 #[must_use]
-pub fn draw(seed: u64, heal_ms: u64, window: Millis, everybody: &[ReplicaIndex]) -> Vec<ScheduledRequest> {
+pub fn generate_requests(
+    seed: u64,
+    heal_ms: u64,
+    window: Millis,
+    everybody: &[ReplicaIndex],
+) -> Vec<ScheduledRequest> {
     let mut stream = Stream::new(seed, Cause::Requests, 0);
     let mut moments: Vec<u64> =
         (0..stream.below(3 + heal_ms / (4 * window.as_millis()))).map(|_| stream.below(heal_ms)).collect();
@@ -208,7 +217,7 @@ fn policy_changes(
             let request = if stream.chance(100) {
                 OperatorAction::WithdrawPolicies {}
             } else {
-                let policies = PolicyList::between(&[], &policies(window, choice));
+                let policies = PolicyList::from_difference(&[], &policies(window, choice));
                 OperatorAction::ChangePolicies {
                     in_force: Digest::ZERO,
                     policies,

@@ -242,12 +242,12 @@ impl Scenario {
     /// Returns whether a replica follows the protocol.
     #[must_use]
     pub fn is_honest(&self, replica: ReplicaIndex) -> bool {
-        self.kind_of(replica).is_none()
+        self.adversary_kind_of(replica).is_none()
     }
 
     /// Returns whether a replica follows the protocol and its disk never loses synced data.
     #[must_use]
-    pub fn is_sound(&self, replica: ReplicaIndex) -> bool {
+    pub fn is_correct(&self, replica: ReplicaIndex) -> bool {
         self.is_honest(replica) && self.damaged.iter().all(|(damaged, _)| *damaged != replica)
     }
 
@@ -259,7 +259,7 @@ impl Scenario {
 
     /// Returns a replica's Byzantine behaviour, or `None` if it is honest.
     #[must_use]
-    pub fn kind_of(&self, replica: ReplicaIndex) -> Option<AdversaryKind> {
+    pub fn adversary_kind_of(&self, replica: ReplicaIndex) -> Option<AdversaryKind> {
         self.adversaries.iter().find(|(adversary, _)| *adversary == replica).map(|(_, kind)| *kind)
     }
 }

@@ -36,16 +36,16 @@ pub const PROTOCOL_AT: usize = EPOCH_AT + 8;
 #[must_use]
 pub fn vote(committee: &Committee, view: View, height: Height, block: BlockId) -> Vec<u8> {
     let kind = if committee.protocol() == Protocol::Pbft { COMMIT } else { VOTE };
-    vote_of(committee, kind, view, height, block)
+    vote_bytes(committee, kind, view, height, block)
 }
 
 /// Returns the signed bytes of a PBFT prepare.
 #[must_use]
 pub fn prepare(committee: &Committee, view: View, height: Height, block: BlockId) -> Vec<u8> {
-    vote_of(committee, PREPARE, view, height, block)
+    vote_bytes(committee, PREPARE, view, height, block)
 }
 
-fn vote_of(committee: &Committee, kind: u8, view: View, height: Height, block: BlockId) -> Vec<u8> {
+fn vote_bytes(committee: &Committee, kind: u8, view: View, height: Height, block: BlockId) -> Vec<u8> {
     let mut body = Vec::with_capacity(48);
     body.extend_from_slice(&view.number().to_le_bytes());
     body.extend_from_slice(&height.number().to_le_bytes());
@@ -72,7 +72,7 @@ pub fn proposal(
 
 /// Returns the signed bytes of an endorsement: its subject and digest.
 #[must_use]
-pub fn pledge(committee: &Committee, subject: &EndorsementSubject, digest: Digest) -> Vec<u8> {
+pub fn endorsement(committee: &Committee, subject: &EndorsementSubject, digest: Digest) -> Vec<u8> {
     let mut body = borsh::to_vec(subject).expect("writing to memory does not fail");
     body.extend_from_slice(digest.as_bytes());
     signed_bytes(committee, ENDORSEMENT, NO_PROTOCOL, &body)

@@ -91,15 +91,15 @@ pub fn scenario(seed: u64, protocol: Option<Protocol>) -> Scenario {
     };
     let mut draw = StressBuilder { scenario, random };
     match stress {
-        Stress::Pauses => draw.pauses(),
-        Stress::Throttling => draw.unfair_leader(AdversaryKind::ThrottlingLeader),
-        Stress::Censoring => draw.unfair_leader(AdversaryKind::CensoringLeader),
-        Stress::Hoarding => draw.unfair_leader(AdversaryKind::HoardingLeader),
-        Stress::NarrowLinks => draw.narrow_links(),
-        Stress::LargeCommands => draw.large_commands(),
-        Stress::Overload => draw.overload(),
-        Stress::LateMessages => draw.late_messages(),
-        Stress::OlderJournal => draw.older_journal(),
+        Stress::Pauses => draw.add_pauses(),
+        Stress::Throttling => draw.add_unfair_leader(AdversaryKind::ThrottlingLeader),
+        Stress::Censoring => draw.add_unfair_leader(AdversaryKind::CensoringLeader),
+        Stress::Hoarding => draw.add_unfair_leader(AdversaryKind::HoardingLeader),
+        Stress::NarrowLinks => draw.add_size_limit(),
+        Stress::LargeCommands => draw.add_large_commands(),
+        Stress::Overload => draw.set_up_overload(),
+        Stress::LateMessages => draw.add_late_messages(),
+        Stress::OlderJournal => draw.add_journal_rollback(),
     }
     draw.scenario
 }
@@ -130,7 +130,7 @@ impl StressBuilder {
 
     fn steady_load(&mut self, every_ms: usize, until_ms: u64) {
         let mut sound = self.replicas();
-        sound.retain(|replica| self.scenario.is_sound(*replica));
+        sound.retain(|replica| self.scenario.is_correct(*replica));
         for at_ms in (0..until_ms).step_by(every_ms) {
             sound.iter().for_each(|at| self.submit(at_ms, *at, 0));
         }
@@ -145,9 +145,10 @@ impl StressBuilder {
 
     /// Briefly isolates single replicas. The faults end early, so that the misbehaviour patterns that the
     /// cluster records for those replicas have time to clear.
-    fn pauses(&mut self) {
+    fn add_pauses(&mut self) {
         self.scenario.heal_ms = 120_000;
-        self.scenario.telemetry = Some(Arc::new(SimulatedTelemetry::of_seed(1, self.scenario.heal_ms, true)));
+        self.scenario.telemetry =
+            Some(Arc::new(SimulatedTelemetry::from_seed(1, self.scenario.heal_ms, true)));
         self.steady_load(700, 40_000);
         for round in 0..self.random.between(1, 3) {
             let part = vec![self.replicas()[self.random.index(self.scenario.replicas)]];
@@ -157,7 +158,7 @@ impl StressBuilder {
         }
     }
 
-    fn unfair_leader(&mut self, kind: AdversaryKind) {
+    fn add_unfair_leader(&mut self, kind: AdversaryKind) {
         self.scenario.adversaries = vec![(FIRST_LEADER, kind)];
         let is_hoarding = kind == AdversaryKind::HoardingLeader;
         if is_hoarding {
@@ -174,7 +175,7 @@ impl StressBuilder {
     }
 
     /// Limits the message size just after a large command has reached all replicas.
-    fn narrow_links(&mut self) {
+    fn add_size_limit(&mut self) {
         self.keep_journals_short();
         let (at, bytes) = (self.follower(), self.random.between(200_000, 500_000));
         self.submit(0, at, bytes);
@@ -182,7 +183,7 @@ impl StressBuilder {
         self.scenario.faults.push((1, ScenarioFault::Narrow { most_bytes: 100_000 }));
     }
 
-    fn large_commands(&mut self) {
+    fn add_large_commands(&mut self) {
         self.keep_journals_short();
         self.steady_load(2_000, 10_000);
         for _ in 0..4 {
@@ -200,7 +201,7 @@ impl StressBuilder {
     /// Sets up the slow links of an overload scenario. The load is submitted later, while the simulation
     /// runs. Under PBFT, one replica's link to the primary may be cut, so its occasional commands arrive only
     /// behind the other replicas' backlogs.
-    fn overload(&mut self) {
+    fn set_up_overload(&mut self) {
         self.keep_journals_short();
         let delay = Delay::Steady { ms: self.random.between(150, 220), jitter_ms: 10 };
         (self.scenario.weather, self.scenario.heal_ms) =
@@ -214,7 +215,7 @@ impl StressBuilder {
         }
     }
 
-    fn late_messages(&mut self) {
+    fn add_late_messages(&mut self) {
         for start_ms in [100, 3_400, 6_700] {
             let victim = self.follower();
             let lifted_ms = start_ms + self.random.between(150, 250);
@@ -233,7 +234,7 @@ impl StressBuilder {
         }
     }
 
-    fn older_journal(&mut self) {
+    fn add_journal_rollback(&mut self) {
         let (replica, damage) = (self.follower(), DiskDamage::OlderCopy);
         self.scenario.damaged = vec![(replica, damage)];
         self.steady_load(300, 10_000);

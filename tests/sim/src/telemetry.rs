@@ -60,7 +60,7 @@ pub struct SimulatedTelemetry {
 impl SimulatedTelemetry {
     /// Generates the telemetry for a seed whose faults end at `heal_ms`.
     #[must_use]
-    pub fn of_seed(seed: u64, heal_ms: u64, is_long: bool) -> Self {
+    pub fn from_seed(seed: u64, heal_ms: u64, is_long: bool) -> Self {
         let mut stream = Stream::new(seed, Cause::Telemetry, 0);
         let window = if is_long { LONG_WINDOW } else { SHORT_WINDOW };
         let windows = heal_ms / window.as_millis();
@@ -105,7 +105,7 @@ impl SimulatedTelemetry {
             return (summary(value), UnseenSources::default());
         }
         match stream.below(20) {
-            0 => (WindowSummary::default(), UnseenSources::of_any()),
+            0 => (WindowSummary::default(), UnseenSources::all_sources()),
             1 => (WindowSummary::default(), UnseenSources::default()),
             // The replica missed data from its engine, which no policy names. Which sources count as unnamed
             // depends on the policies in force, so this case exercises policy changes.

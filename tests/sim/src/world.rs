@@ -18,7 +18,7 @@ use std::{
 };
 
 use crate::{
-    adversary::{Adversary, AdversaryKind, adversary, reporting},
+    adversary::{Adversary, AdversaryKind, adversary, with_reports},
     conduct_history::ConductHistory,
     disk::SimDisk,
     invariants::Invariants,
@@ -276,7 +276,7 @@ impl<'a> ConsensusWorld<'a> {
             recovered: self.recovered,
             signed_views: self.signed_views,
             traffic: self.network.traffic(),
-            orders: self.invariants.orders(),
+            orders: self.invariants.control_counts(),
             faults: self.faults,
             reached: self.reached,
             settled_after_ms: self.settled_after_ms,
@@ -292,7 +292,7 @@ impl<'a> ConsensusWorld<'a> {
         match event {
             WorldEvent::Arrive(letter) => self.receive(*letter),
             WorldEvent::BatchMessage { from, to, bytes } => self.receive_batch_message(from, to, &bytes),
-            WorldEvent::BatchTimer(replica) => self.pump_batches(replica),
+            WorldEvent::BatchTimer(replica) => self.drain_batch_outputs(replica),
             WorldEvent::Connect { at, peer } => self.connect(at, peer),
             WorldEvent::Wake(replica) => self.wake(replica),
             WorldEvent::Submit(index) => self.submit(index),
@@ -305,16 +305,16 @@ impl<'a> ConsensusWorld<'a> {
             WorldEvent::Restart(replica) => self.restart(replica),
             WorldEvent::DiskFreed(replica) => self.free_disk_space(replica),
             WorldEvent::Deadline(position) => self.invariant_committed_by_the_deadline(position),
-            WorldEvent::Overload => self.overload(),
+            WorldEvent::Overload => self.top_up_backlogs(),
             WorldEvent::Heal => self.heal(),
             WorldEvent::Judge => self.run_final_checks(),
         }
     }
 
-    fn arrive(&mut self, letter: SimMessage) {
+    fn deliver_message(&mut self, letter: SimMessage) {
         let (from, to) = (letter.from, letter.to);
         let [kind, one, two] = fingerprint(&letter.words);
-        let words = [10, number(from), number(to), kind, one, two];
+        let words = [10, index_as_u64(from), index_as_u64(to), kind, one, two];
         self.trace.event(self.now_ms, &words, || format!("{from} -> {to}: {}", describe(&letter.words)));
         match self.participants.get_mut(&to) {
             Some(Participant::Honest(node)) => {
@@ -334,13 +334,13 @@ impl<'a> ConsensusWorld<'a> {
                 {
                     self.invariants.record_timeout_received(to, timeout);
                 }
-                match self.scenario.kind_of(from) {
+                match self.scenario.adversary_kind_of(from) {
                     None => {
                         self.invariants.require(same, || {
                             format!("a message from honest {from} changed when encoded and decoded")
                         });
                         // A replica with a damaged disk may contradict messages whose record it has lost.
-                        if self.scenario.is_sound(from) {
+                        if self.scenario.is_correct(from) {
                             self.invariant_honest_messages_are_valid(from, to, answer.unwrap_or(Ok(())));
                         }
                     }
@@ -350,7 +350,7 @@ impl<'a> ConsensusWorld<'a> {
             Some(Participant::Adversary(adversary)) => adversary.receive(self.now_ms, letter),
             None => {}
         }
-        self.pump(to);
+        self.drain_outputs(to);
     }
 
     /// Checks that a message from an honest replica is never refused as invalid. It may be refused as late,
@@ -389,16 +389,18 @@ impl<'a> ConsensusWorld<'a> {
     }
 
     fn connect(&mut self, at: ReplicaIndex, peer: ReplicaIndex) {
-        self.trace.event(self.now_ms, &[11, number(at), number(peer)], || format!("{at} connects to {peer}"));
+        self.trace.event(self.now_ms, &[11, index_as_u64(at), index_as_u64(peer)], || {
+            format!("{at} connects to {peer}")
+        });
         match self.participants.get_mut(&at) {
             Some(Participant::Honest(node)) => {
-                let taken = node.connected(self.now_ms, peer);
+                let taken = node.on_connected(self.now_ms, peer);
                 self.invariants.require(taken.is_ok(), || format!("{at} refused a new link"));
             }
             Some(Participant::Adversary(adversary)) => adversary.connected(self.now_ms, peer),
             None => {}
         }
-        self.pump(at);
+        self.drain_outputs(at);
     }
 
     fn wake(&mut self, replica: ReplicaIndex) {
@@ -407,7 +409,7 @@ impl<'a> ConsensusWorld<'a> {
         let is_due = |due_ms: Option<u64>| due_ms.is_some_and(|due_ms| due_ms <= now_ms);
         match self.participants.get_mut(&replica) {
             Some(Participant::Honest(node)) if is_due(node.next_wake_ms()) => {
-                self.trace.event(now_ms, &[12, number(replica)], || format!("{replica}: timer"));
+                self.trace.event(now_ms, &[12, index_as_u64(replica)], || format!("{replica}: timer"));
                 let taken = node.wake(now_ms);
                 self.invariants.require(taken.is_ok(), || format!("{replica} refused its own timer"));
             }
@@ -416,20 +418,20 @@ impl<'a> ConsensusWorld<'a> {
             }
             Some(Participant::Honest(_) | Participant::Adversary(_)) | None => {}
         }
-        self.pump(replica);
+        self.drain_outputs(replica);
     }
 
     /// Executes all pending outputs of a replica, and schedules its next wake-up.
-    fn pump(&mut self, replica: ReplicaIndex) {
+    fn drain_outputs(&mut self, replica: ReplicaIndex) {
         while let Some(effect) = self.step(replica) {
             self.handle_effect(replica, effect);
         }
         let due_ms = match self.participants.get_mut(&replica) {
             Some(Participant::Honest(node)) => {
                 if let Some(core) = node.core() {
-                    let endorsements = node.kept_endorsements();
-                    self.invariants.invariant_bounded_memory(replica, core.buffered(), endorsements);
-                    if self.scenario.is_sound(replica) && !core.is_signing_disabled() {
+                    let endorsements = node.max_endorsements_per_peer();
+                    self.invariants.invariant_bounded_memory(replica, core.buffer_usage(), endorsements);
+                    if self.scenario.is_correct(replica) && !core.is_signing_disabled() {
                         self.invariants.invariant_joins_peer_timeouts(replica, core.view());
                     }
                 }
@@ -439,7 +441,7 @@ impl<'a> ConsensusWorld<'a> {
                 let letters = adversary.letters();
                 let due_ms = adversary.next_wake_ms();
                 for letter in letters {
-                    self.invariants.adversary_sent(&letter.words);
+                    self.invariants.record_adversary_message(&letter.words);
                     self.send(&letter);
                 }
                 due_ms
@@ -455,7 +457,7 @@ impl<'a> ConsensusWorld<'a> {
     }
 
     fn handle_effect(&mut self, replica: ReplicaIndex, effect: NodeEffect) {
-        let sound = self.scenario.is_sound(replica);
+        let sound = self.scenario.is_correct(replica);
         match effect {
             NodeEffect::Inside => {}
             NodeEffect::Sent { to, words } => {
@@ -466,14 +468,14 @@ impl<'a> ConsensusWorld<'a> {
             NodeEffect::Committed(committed) => self.on_commit(replica, &committed),
             NodeEffect::Stable(checkpoint) => {
                 let height = checkpoint.height();
-                let words = [23, number(replica), height.number()];
+                let words = [23, index_as_u64(replica), height.number()];
                 self.trace
                     .event(self.now_ms, &words, || format!("{replica}: checkpoint h{height} is stable"));
                 self.invariants.check_checkpoint(replica, &checkpoint);
             }
             NodeEffect::Diverged(checkpoint) => {
                 let height = checkpoint.height();
-                self.trace.event(self.now_ms, &[24, number(replica), height.number()], || {
+                self.trace.event(self.now_ms, &[24, index_as_u64(replica), height.number()], || {
                     format!("{replica} has a different state at h{height}")
                 });
                 self.invariants.require(false, || {
@@ -482,7 +484,7 @@ impl<'a> ConsensusWorld<'a> {
             }
             NodeEffect::Installed(begun) => {
                 let height = begun.checkpoint.height();
-                let words = [25, number(replica), height.number()];
+                let words = [25, index_as_u64(replica), height.number()];
                 self.trace.event(self.now_ms, &words, || format!("{replica} installs checkpoint h{height}"));
                 *self.faults.entry("state transferred").or_default() += 1;
                 self.invariants.check_state_transfer(replica, &begun);
@@ -490,12 +492,12 @@ impl<'a> ConsensusWorld<'a> {
             }
             NodeEffect::Folded(folded) => self.on_folded(replica, &folded),
             NodeEffect::Submitted(command) => {
-                self.invariants.submitted(&command);
-                let words = [19, number(replica), u64::from(command.digest().as_bytes()[0])];
+                self.invariants.record_submitted(&command);
+                let words = [19, index_as_u64(replica), u64::from(command.digest().as_bytes()[0])];
                 self.trace.event(self.now_ms, &words, || format!("{replica} submits {:?}", command.digest()));
             }
             NodeEffect::Decided(decided) => {
-                let words = [20, number(replica), decided.cycle.number(), decided.plans.len() as u64];
+                let words = [20, index_as_u64(replica), decided.cycle.number(), decided.plans.len() as u64];
                 self.trace.event(self.now_ms, &words, || {
                     let decisions = decided.report.policies.iter().map(|line| line.decision.to_string());
                     let decisions = decisions.collect::<Vec<_>>().join("; ");
@@ -504,13 +506,14 @@ impl<'a> ConsensusWorld<'a> {
                 self.invariants.check_derived_plans(replica, &decided);
             }
             NodeEffect::Certified(target, seq, digest) => {
-                let words = [21, number(replica), seq];
+                let words = [21, index_as_u64(replica), seq];
                 self.trace
                     .event(self.now_ms, &words, || format!("{replica} certifies {target} {seq}: {digest:?}"));
                 self.invariants.check_plan_certificate(replica, target, seq, digest);
             }
             NodeEffect::Alarm(alarm) => {
-                self.trace.event(self.now_ms, &[22, number(replica)], || format!("{replica}: {alarm:?}"));
+                self.trace
+                    .event(self.now_ms, &[22, index_as_u64(replica)], || format!("{replica}: {alarm:?}"));
                 self.invariant_alarms_blame_only_faulty_replicas(replica, sound, &alarm);
             }
             NodeEffect::Witnessed(evidence) => self.on_evidence(replica, &evidence),
@@ -520,7 +523,7 @@ impl<'a> ConsensusWorld<'a> {
 
     fn on_commit(&mut self, replica: ReplicaIndex, committed: &CommittedBlock) {
         let (height, id) = (committed.block.height(), committed.block.id());
-        let words = [18, number(replica), height.number()];
+        let words = [18, index_as_u64(replica), height.number()];
         self.trace.event(self.now_ms, &words, || {
             let commands = committed.block.payload().commands().len();
             format!("{replica} commits h{height} {id:?} with {commands} commands")
@@ -533,14 +536,14 @@ impl<'a> ConsensusWorld<'a> {
         self.databases.store(replica, height);
         self.invariant_waiting_commands_hold_little_memory(replica);
         self.forget_batches(replica, &committed.block);
-        self.note_recovery(replica);
+        self.record_recovery(replica);
         self.remove_committed();
     }
 
     fn on_evidence(&mut self, replica: ReplicaIndex, evidence: &Evidence) {
-        let words = [26, number(replica), number(evidence.offender())];
+        let words = [26, index_as_u64(replica), index_as_u64(evidence.offender())];
         self.trace.event(self.now_ms, &words, || format!("{replica} detects {evidence:?}"));
-        let sound = self.scenario.is_sound(evidence.offender());
+        let sound = self.scenario.is_correct(evidence.offender());
         self.invariants.check_evidence(replica, evidence, sound);
         self.chronicle.record_evidence_detected(self.now_ms);
     }
@@ -553,9 +556,14 @@ impl<'a> ConsensusWorld<'a> {
         let harm = self.chronicle.record_block(self.now_ms, replica, folded, &self.scenario);
         self.invariants.require(harm.is_none(), || harm.unwrap_or_default());
         for (offender, kind) in folded.changes.iter().filter_map(logged) {
-            let words = [27, number(replica), number(offender)];
+            let words = [27, index_as_u64(replica), index_as_u64(offender)];
             self.trace.event(self.now_ms, &words, || format!("{replica} logs {kind:?} by {offender}"));
-            self.invariants.check_logged_evidence(replica, offender, kind, self.scenario.is_sound(offender));
+            self.invariants.check_logged_evidence(
+                replica,
+                offender,
+                kind,
+                self.scenario.is_correct(offender),
+            );
         }
     }
 
@@ -567,7 +575,7 @@ impl<'a> ConsensusWorld<'a> {
         alarm: &CycleAlarm,
     ) {
         let justified = match alarm {
-            CycleAlarm::Disagreement { by, .. } => !sound || !self.scenario.is_sound(*by),
+            CycleAlarm::Disagreement { by, .. } => !sound || !self.scenario.is_correct(*by),
             CycleAlarm::OwnContradiction { .. } => !sound,
         };
         self.invariants.require(justified, || {
@@ -581,8 +589,8 @@ impl<'a> ConsensusWorld<'a> {
         match node.step(self.now_ms) {
             Ok(effect) => {
                 if let Some(NodeEffect::Sent { words, .. }) = &effect {
-                    let sound = self.scenario.is_sound(replica);
-                    self.invariants.honest_sent(replica, words, sound.then(|| node.disk()));
+                    let sound = self.scenario.is_correct(replica);
+                    self.invariants.check_honest_message(replica, words, sound.then(|| node.disk()));
                 }
                 effect
             }
@@ -606,7 +614,7 @@ impl<'a> ConsensusWorld<'a> {
     }
 }
 
-fn number(replica: ReplicaIndex) -> u64 {
+fn index_as_u64(replica: ReplicaIndex) -> u64 {
     u64::from(replica.as_u16())
 }
 
@@ -616,12 +624,12 @@ fn key(index: u8) -> SecretKey {
 
 fn new_participant(scenario: &Scenario, config: Config) -> Participant {
     let (seed, me) = (scenario.seed, config.me);
-    let index = number(me);
+    let index = index_as_u64(me);
     if let Some((_, kind)) = scenario.adversaries.iter().find(|(whose, _)| *whose == me) {
         let stream = Stream::new(seed, Cause::Adversary, index);
         let adversary = adversary(*kind, config.clone(), &scenario.sides, stream);
         return Participant::Adversary(if scenario.adversaries_report {
-            reporting(adversary, config)
+            with_reports(adversary, config)
         } else {
             adversary
         });

@@ -23,7 +23,7 @@ const SHORT_MS: u64 = 30_000;
 /// Asserts that one of the first short scenarios, modified by `change`, produces a violation whose message
 /// contains `what`.
 fn assert_detected(what: &str, replicas: usize, change: impl Fn(&mut Scenario)) {
-    let scenarios = (0..).map(|seed| Scenario::of_seed(seed, Some(replicas)));
+    let scenarios = (0..).map(|seed| Scenario::from_seed(seed, Some(replicas)));
     let mut others = Vec::new();
     for mut scenario in scenarios.filter(|scenario| scenario.heal_ms <= SHORT_MS).take(SEEDS) {
         change(&mut scenario);
@@ -35,7 +35,7 @@ fn assert_detected(what: &str, replicas: usize, change: impl Fn(&mut Scenario)) 
     panic!("no violation with {what:?} within {SEEDS} seeds; other violations: {others:?}");
 }
 
-fn plant(scenario: &mut Scenario, plant: InjectedBug) {
+fn inject_bug(scenario: &mut Scenario, plant: InjectedBug) {
     scenario.adversaries.clear();
     scenario.plants = (0..4).map(|index| (ReplicaIndex::new(index), plant)).collect();
 }
@@ -53,14 +53,14 @@ fn assign_adversaries(scenario: &mut Scenario, kinds: &[AdversaryKind]) {
 #[test]
 fn sending_before_syncing_is_detected() {
     assert_detected("was sent before it was durable", 4, |scenario| {
-        plant(scenario, InjectedBug::SendsBeforeSync);
+        inject_bug(scenario, InjectedBug::SendsBeforeSync);
     });
 }
 
 #[test]
 fn equivocation_after_a_lost_journal_is_detected() {
     assert_detected("signed two", 4, |scenario| {
-        plant(scenario, InjectedBug::ForgetsJournal);
+        inject_bug(scenario, InjectedBug::ForgetsJournal);
         for at_ms in (100..scenario.heal_ms).step_by(700) {
             let replica = ReplicaIndex::new(u16::try_from(at_ms / 100 % 4).expect("below four"));
             let crash =
@@ -72,12 +72,12 @@ fn equivocation_after_a_lost_journal_is_detected() {
 
 #[test]
 fn a_double_vote_is_detected() {
-    assert_detected("signed two votes", 4, |scenario| plant(scenario, InjectedBug::VotesTwice));
+    assert_detected("signed two votes", 4, |scenario| inject_bug(scenario, InjectedBug::VotesTwice));
 }
 
 /// Sets up f + 1 twins (adversaries that run two instances with one key), and partitions the honest replicas
 /// between those instances for the whole run.
-fn too_many_twins(scenario: &mut Scenario, twins: usize) {
+fn set_up_too_many_twins(scenario: &mut Scenario, twins: usize) {
     assign_adversaries(scenario, &vec![AdversaryKind::Twin; twins]);
     let honest =
         || (twins..scenario.replicas).map(|index| u16::try_from(index).expect("the index fits in a u16"));
@@ -109,7 +109,7 @@ fn a_diverged_state_is_detected() {
 fn a_fork_caused_by_too_many_twins_is_detected() {
     for (replicas, twins) in [(4, 2), (7, 3)] {
         assert_detected("committed another block at height", replicas, |scenario| {
-            too_many_twins(scenario, twins);
+            set_up_too_many_twins(scenario, twins);
         });
     }
 }

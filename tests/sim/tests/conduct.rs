@@ -5,19 +5,19 @@ use quorate_knowledge::conduct::Motion;
 use quorate_sim::{
     Scenario,
     adversary::AdversaryKind,
-    conduct::{ConductRow, FAULT_DURATION_MS, SUBJECT, fault_free, rows, table},
-    requests::pass_motion,
+    conduct::{ConductRow, FAULT_DURATION_MS, SUBJECT, fault_free_scenario, render_table, run_all_rows},
+    requests::schedule_conduct_vote,
     run,
 };
 use quorate_types::{Protocol, ReplicaIndex};
 use std::{env, fs};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/conduct.md");
-const MARK: &str = "<!-- written by `just references` -->\n";
+const GENERATED_MARKER: &str = "<!-- written by `just references` -->\n";
 
 #[test]
 fn the_docs_list_the_verdict_for_each_adversary() {
-    let rows: Vec<ConductRow> = rows(Protocol::HotStuff2).collect();
+    let rows: Vec<ConductRow> = run_all_rows(Protocol::HotStuff2).collect();
     for row in &rows {
         assert_eq!(row.outcome.violation, None, "{}", row.name);
         let hinders_the_next_leader = row.name == "`mutator`";
@@ -25,7 +25,10 @@ fn the_docs_list_the_verdict_for_each_adversary() {
             hinders_the_next_leader || row.flagged_honest_replicas().iter().all(|noted| *noted == SUBJECT),
             "{row}"
         );
-        assert!(row.evidence_took_ms() <= Some(5_000) && row.patterns_took_ms() <= Some(10_000), "{row}");
+        assert!(
+            row.evidence_latency_ms() <= Some(5_000) && row.pattern_latency_ms() <= Some(10_000),
+            "{row}"
+        );
     }
     let seen = |name: &str| {
         let row = rows.iter().find(|row| row.name == name).expect("the table has this row");
@@ -44,8 +47,8 @@ fn the_docs_list_the_verdict_for_each_adversary() {
         assert!(seen(name).iter().any(|seen| seen == what), "{name}: {:?}", seen(name));
     }
     let page = fs::read_to_string(PAGE).expect("docs/conduct.md is readable");
-    let (before, _) = page.split_once(MARK).expect("the page has the marker before its table");
-    let written = format!("{before}{MARK}{}", table(&rows));
+    let (before, _) = page.split_once(GENERATED_MARKER).expect("the page has the marker before its table");
+    let written = format!("{before}{GENERATED_MARKER}{}", render_table(&rows));
     if env::var_os("QUORATE_WRITE_REFERENCES").is_some() {
         fs::write(PAGE, &written).expect("the tree is writable");
     } else {
@@ -55,11 +58,12 @@ fn the_docs_list_the_verdict_for_each_adversary() {
 
 /// Returns a scenario with false accusers and worst-case operators, who sign a quarantine of r0 regardless of
 /// its owner's objections.
-fn accused_by(accusers: u16) -> Scenario {
+fn false_accusers_scenario(accusers: u16) -> Scenario {
     let everybody: Vec<_> = (0..7).map(ReplicaIndex::new).collect();
     let adversaries = (1..=accusers).map(|index| (ReplicaIndex::new(2 * index), AdversaryKind::FalseAccuser));
-    let mut scenario = Scenario { adversaries: adversaries.collect(), ..fault_free(7, Protocol::HotStuff2) };
-    scenario.errands.extend(pass_motion(
+    let mut scenario =
+        Scenario { adversaries: adversaries.collect(), ..fault_free_scenario(7, Protocol::HotStuff2) };
+    scenario.errands.extend(schedule_conduct_vote(
         &Motion::Quarantine { replica: everybody[0] },
         FAULT_DURATION_MS - 10_000,
         &everybody,
@@ -69,7 +73,7 @@ fn accused_by(accusers: u16) -> Scenario {
 
 #[test]
 fn quarantining_an_honest_replica_takes_more_than_f_false_accusers() {
-    let outcome = run(accused_by(2));
+    let outcome = run(false_accusers_scenario(2));
     assert_eq!(outcome.violation, None);
     assert_eq!(
         outcome.chronicle.facts().filter_map(|(_, fact)| fact.replica()).count(),
@@ -77,7 +81,8 @@ fn quarantining_an_honest_replica_takes_more_than_f_false_accusers() {
         "{:?}",
         outcome.chronicle
     );
-    let violation = run(accused_by(3)).violation.expect("f + 1 accusers cause a violation").to_string();
+    let violation =
+        run(false_accusers_scenario(3)).violation.expect("f + 1 accusers cause a violation").to_string();
     assert!(
         violation.contains("a correct replica was penalized: response to r0 started: quarantine"),
         "{violation}"

@@ -7,7 +7,7 @@ use quorate_sim::{Scenario, adversary::AdversaryKind, liveness, run, scenario::S
 use quorate_types::{Protocol, ReplicaIndex};
 
 #[test]
-fn after_every_case_the_first_block_is_committed_within_its_bounds() {
+fn every_liveness_case_commits_a_block_within_its_recovery_bounds() {
     for protocol in Protocol::ALL {
         let broken = liveness::cases().into_iter().filter_map(|case| case.run(protocol).broken);
         let broken: Vec<_> = broken.collect();
@@ -23,7 +23,7 @@ fn replicas_that_crash_after_timing_out_in_different_views_recover() {
     assert!(outcome.recovered.is_some(), "the replicas never resynchronized their views");
 }
 
-/// PBFT-V1.
+/// Checks rule PBFT-V1.
 #[test]
 fn a_primary_that_censors_one_submitter_is_replaced() {
     assert_eq!(run(liveness::censoring_primary()).violation, None);

@@ -15,7 +15,7 @@ use quorate_types::{Protocol, ReplicaIndex};
 use std::collections::BTreeSet;
 
 fn assert_invariants_hold(seed: u64, replicas: Option<usize>) -> SeedOutcome {
-    let outcome = run(Scenario::of_seed(seed, replicas));
+    let outcome = run(Scenario::from_seed(seed, replicas));
     let size = replicas.map_or(String::new(), |replicas| format!(" --replicas {replicas}"));
     if let Some(violation) = &outcome.violation {
         panic!("seed {seed}: {violation}\nreplay: quorate-sim --seed {seed}{size} --trace");
@@ -118,7 +118,7 @@ fn f_adversaries_of_any_one_kind_break_no_invariant() {
             let expected = [EvidenceKind::DoubleReport, EvidenceKind::DoubleEndorsement];
             assert!(expected.iter().all(|offence| proven.contains(offence)), "{proven:?}");
         }
-        let certain = certain_offences(kind);
+        let certain = always_detected_offences(kind);
         assert!(certain.iter().all(|offence| witnessed.contains(offence)), "{kind:?}: {witnessed:?}");
         assert!(!leaves_no_consensus_evidence(kind) || witnessed.is_empty(), "{kind:?}: {witnessed:?}");
         assert_eq!(
@@ -153,7 +153,7 @@ fn in_pbft_no_new_view_undoes_a_decided_block() {
 
 /// Returns the offences that are always detected for this adversary within a few seeds, because both
 /// conflicting messages reach one honest replica.
-const fn certain_offences(kind: AdversaryKind) -> &'static [EvidenceKind] {
+const fn always_detected_offences(kind: AdversaryKind) -> &'static [EvidenceKind] {
     match kind {
         AdversaryKind::EquivocatingLeader => &[EvidenceKind::DoubleProposal, EvidenceKind::DoubleVote],
         AdversaryKind::DoubleVoter => &[EvidenceKind::DoubleVote],
@@ -221,7 +221,7 @@ fn large_committees_keep_every_invariant() {
 #[test]
 fn one_wrong_wall_clock_does_not_keep_the_cluster_from_idling() {
     for skew_ms in [-3_000_000, 3_000_000] {
-        let mut scenario = Scenario::of_seed(2, Some(4));
+        let mut scenario = Scenario::from_seed(2, Some(4));
         scenario.adversaries.clear();
         scenario.damaged.clear();
         scenario.faults = vec![(1_000, ScenarioFault::SetClock { replica: ReplicaIndex::new(1), skew_ms })];
@@ -233,8 +233,8 @@ fn one_wrong_wall_clock_does_not_keep_the_cluster_from_idling() {
 #[test]
 fn equal_seeds_give_equal_traces_and_different_seeds_differ() {
     for seed in [3, 4, 5] {
-        let traces: Vec<_> = (0..2).map(|_| run(Scenario::of_seed(seed, None)).trace).collect();
+        let traces: Vec<_> = (0..2).map(|_| run(Scenario::from_seed(seed, None)).trace).collect();
         assert_eq!(traces[0], traces[1], "seed {seed}");
-        assert_ne!(traces[0], run(Scenario::of_seed(seed + 100, None)).trace);
+        assert_ne!(traces[0], run(Scenario::from_seed(seed + 100, None)).trace);
     }
 }

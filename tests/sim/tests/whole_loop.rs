@@ -11,7 +11,7 @@ fn the_loop_keeps_its_invariants_with_every_policy_and_fault() {
         assert_eq!(outcome.violation, None, "replay: quorate-sim whole-loop --seed {seed} --trace");
         summary.add(&outcome);
     }
-    assert_eq!(summary.unexercised(), [""; 0], "{summary}");
+    assert_eq!(summary.unexercised_cases(), [""; 0], "{summary}");
 }
 
 #[test]

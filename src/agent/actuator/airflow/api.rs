@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Semaphore, watch};
 
 use super::{
-    super::{ActuatorError, advice_for_status, response_excerpt, secret::Secret},
+    super::{ActuatorError, next_step_for_status, response_excerpt, secret::Secret},
     AirflowLogin,
 };
 use quorate_runtime::http::client::{HttpClient, HttpResponse, ResponseLimits};
@@ -93,7 +93,7 @@ impl AirflowApi {
                 let answer =
                     self.send_request(&doing, Method::POST, "/auth/token", Some(&body), None).await?;
                 let AirflowTokenResponse { access_token } = parse_response(&doing, &answer, &[&password])?;
-                Secret::received(access_token)
+                Secret::from_network(access_token)
             }
         };
         self.token.send_replace(Some(token.clone()));
@@ -143,7 +143,7 @@ fn parse_response<T: DeserializeOwned>(
             doing: doing.to_owned(),
             status: answer.status,
             said: excerpt(),
-            next: advice_for_status(answer.status),
+            next: next_step_for_status(answer.status),
             retry_after: answer.retry_after,
         });
     }

@@ -84,11 +84,11 @@ enum AirflowListEntry {
 }
 
 impl AirflowListCache {
-    pub(super) fn of_dags() -> Self {
+    pub(super) fn for_dags() -> Self {
         Self { path: "/api/v2/dags?order_by=dag_id&exclude_stale=false", scans: Mutex::default() }
     }
 
-    pub(super) fn of_pools() -> Self {
+    pub(super) fn for_pools() -> Self {
         Self { path: "/api/v2/pools?order_by=id", scans: Mutex::default() }
     }
 

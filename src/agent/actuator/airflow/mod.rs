@@ -183,7 +183,7 @@ impl AirflowActuator {
         target.check()?;
         let (AirflowLogin::Password { password: secret, .. } | AirflowLogin::Token(secret)) = &login;
         secret.read()?;
-        let lists = Arc::new([AirflowListCache::of_dags(), AirflowListCache::of_pools()]);
+        let lists = Arc::new([AirflowListCache::for_dags(), AirflowListCache::for_pools()]);
         Ok(Self {
             api: Arc::new(AirflowApi::new(client, url, login, timeout)),
             lists,
@@ -325,7 +325,7 @@ impl AirflowActuator {
             "/api/v2/dags/{}/dagRuns/~/taskInstances?state=failed&end_date_gte={}&end_date_lte={}\
              &order_by=end_date&limit={MAX_RETRIED_TASKS}",
             percent_encoded(id),
-            just_after(span.after),
+            format_time_just_after(span.after),
             Utc(span.until).rfc_3339(),
         );
         self.api.call(&format!("read the failed tasks of Airflow DAG {id}"), Method::GET, &path, None).await
@@ -334,7 +334,12 @@ impl AirflowActuator {
     /// Clears the tasks that failed in the period `span` and their downstream tasks, so that Airflow runs
     /// them again. Clears nothing if there are more than `most` in total. Only tasks returned by a dry run
     /// are cleared, because a run may contain older failures that this plan does not cover.
-    async fn retry(&self, id: &str, span: TaskFailurePeriod, most: u32) -> Result<(), ActuatorError> {
+    async fn retry_failed_tasks(
+        &self,
+        id: &str,
+        span: TaskFailurePeriod,
+        most: u32,
+    ) -> Result<(), ActuatorError> {
         let doing = format!("retry the failed tasks of Airflow DAG {id}");
         let failed = self.list_failed_tasks(id, span).await?.into_all_tasks(&doing, most)?;
         let mut runs: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
@@ -346,9 +351,9 @@ impl AirflowActuator {
             let mut body = clear_request_body(run, &tasks);
             body["dry_run"] = true.into();
             body["include_downstream"] = true.into();
-            let mut tasks = self.clear(id, run, &body).await?.into_all_tasks(&doing, most)?;
+            let mut tasks = self.send_clear_request(id, run, &body).await?.into_all_tasks(&doing, most)?;
             // Skip other indexes of a mapped task that failed earlier. They are not downstream tasks.
-            tasks.retain(|task| !task.has_failed() || failed.iter().any(|failed| failed.is_same(task)));
+            tasks.retain(|task| !task.has_failed() || failed.iter().any(|failed| failed.is_same_task(task)));
             found += tasks.len() as u64;
             planned.push((run, tasks));
         }
@@ -364,7 +369,9 @@ impl AirflowActuator {
             if tasks.is_empty() {
                 continue;
             }
-            if let Err(error) = self.clear(id, run, &clear_request_body(run, &task_selectors(&tasks))).await {
+            if let Err(error) =
+                self.send_clear_request(id, run, &clear_request_body(run, &task_selectors(&tasks))).await
+            {
                 return Err(self.partial_retry_error(id, span, &failed, run, error).await);
             }
         }
@@ -386,8 +393,8 @@ impl AirflowActuator {
         }
         let mut body = clear_request_body(run, &task_selectors(tasks));
         body["dry_run"] = true.into();
-        let cleared = self.clear(id, run, &body).await?.into_all_tasks(doing, most)?;
-        match cleared.iter().find(|cleared| !tasks.iter().any(|task| task.is_same(cleared))) {
+        let cleared = self.send_clear_request(id, run, &body).await?.into_all_tasks(doing, most)?;
+        match cleared.iter().find(|cleared| !tasks.iter().any(|task| task.is_same_task(cleared))) {
             None => Ok(()),
             Some(FailedTask { task_id, map_index, .. }) => {
                 let problem = format!(
@@ -419,7 +426,12 @@ impl AirflowActuator {
         if done == 0 { error } else { ActuatorError::Halfway { done, of, source: Box::new(error) } }
     }
 
-    async fn clear(&self, id: &str, run: &str, body: &Value) -> Result<AirflowTasksResponse, ActuatorError> {
+    async fn send_clear_request(
+        &self,
+        id: &str,
+        run: &str,
+        body: &Value,
+    ) -> Result<AirflowTasksResponse, ActuatorError> {
         let path = format!("/api/v2/dags/{}/clearTaskInstances", percent_encoded(id));
         let doing = format!("clear the failed tasks in run {run} of Airflow DAG {id}");
         self.api.call(&doing, Method::POST, &path, Some(body)).await
@@ -438,7 +450,7 @@ struct TaskFailurePeriod {
 }
 
 /// Formats the timestamp one microsecond after `moment`. Airflow stores times with microsecond precision.
-fn just_after(moment: UnixMillis) -> String {
+fn format_time_just_after(moment: UnixMillis) -> String {
     Utc(moment).rfc_3339().replace('Z', "001Z")
 }
 
@@ -492,7 +504,7 @@ impl FailedTask {
         self.state.as_deref() == Some("failed")
     }
 
-    fn is_same(&self, other: &Self) -> bool {
+    fn is_same_task(&self, other: &Self) -> bool {
         (&self.dag_run_id, &self.task_id, self.map_index)
             == (&other.dag_run_id, &other.task_id, other.map_index)
     }
@@ -563,14 +575,15 @@ impl Actuator for AirflowActuator {
 
     async fn set(&self, plan: &Certified<Plan>, aim: ApplyGoal, _: PlanAttempt) -> Result<(), ActuatorError> {
         let document = plan.document();
-        match (aim.of(document), &self.target) {
+        match (aim.state_in(document), &self.target) {
             (DesiredState::Slots { slots }, AirflowTarget::Pool(name)) => self.set_slots(name, slots).await,
             (DesiredState::Paused {}, AirflowTarget::Dag(id)) => self.set_paused(id, true).await,
             (DesiredState::Running {}, AirflowTarget::Dag(id)) => self.set_paused(id, false).await,
             (DesiredState::Retried { after, until }, AirflowTarget::FailedTasks(id)) => {
                 match (aim, &document.limits) {
                     (ApplyGoal::Desired, Limits::Tasks { most, .. }) => {
-                        self.retry(id, self.await_recorded_period(after, until).await, *most).await
+                        self.retry_failed_tasks(id, self.await_recorded_period(after, until).await, *most)
+                            .await
                     }
                     // A retry cannot be rolled back.
                     (ApplyGoal::Rollback | ApplyGoal::Revert, Limits::Tasks { .. }) => Ok(()),

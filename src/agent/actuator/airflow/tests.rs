@@ -399,7 +399,7 @@ async fn a_token_from_a_file_is_read_again_when_it_is_refused() {
 }
 
 #[tokio::test]
-async fn airflow_errors_include_advice_and_change_nothing() {
+async fn airflow_errors_suggest_a_next_step_and_change_nothing() {
     let (server, directory) =
         (RecordedAirflow::start().await, tempfile::tempdir().expect("a temporary directory"));
     let right = secret(directory.path(), PASSWORD);

@@ -261,9 +261,9 @@ impl HttpFileText {
         };
         let (mut secrets, mut contents) = (BTreeMap::new(), BTreeMap::new());
         for (name, secret) in self.secret {
-            let (index, content) = checking.secret(&name, secret)?;
+            let (source_of_secret, content) = checking.load_secret(&name, secret)?;
             contents.insert(name.get_ref().clone(), content);
-            secrets.insert(name.into_inner(), index);
+            secrets.insert(name.into_inner(), source_of_secret);
         }
         let checking = HttpFileValidator { secrets: &contents, ..checking };
         let names: Vec<&str> = secrets.keys().map(String::as_str).collect();
@@ -275,13 +275,13 @@ impl HttpFileText {
                     "a file with [tell] must not have [set], [pause] or [resume]",
                 )?;
                 let known = AllowedPlaceholders { placeholders: &NOTICE_PLACEHOLDERS, secrets: &names };
-                let checked = checking.request(tell.get_ref(), known)?;
+                let checked = checking.parse_request(tell.get_ref(), known)?;
                 checking.require_placeholder(&tell, &checked, &[Placeholder::Policy], "{policy}")?;
                 HttpTargetSpec::Notice { tell: checked }
             }
             (None, Some(read), Some(state)) => {
                 let known = AllowedPlaceholders { placeholders: &COMMON_PLACEHOLDERS, secrets: &names };
-                let read = checking.request(read.get_ref(), known)?;
+                let read = checking.parse_request(read.get_ref(), known)?;
                 requests.into_target_spec(checking, &names, &state, read)?
             }
             (_, _, _) => {
@@ -324,13 +324,18 @@ impl SetStateSections {
         let mut values = values.into_iter().filter_map(|(word, at)| at.as_ref().map(|at| (word, at)));
         match (values.next(), values.next(), paused) {
             (Some((word, pointer)), None, None) => {
-                let pointer = checking.pointer(pointer)?;
+                let pointer = checking.validate_json_pointer(pointer)?;
                 let set = self.into_value_request(checking, secrets, word)?;
                 Ok(HttpTargetSpec::Value { word, pointer, read, set })
             }
             (None, None, Some(paused)) => {
                 let (pause, resume) = self.into_switch_requests(checking, secrets, state.span())?;
-                Ok(HttpTargetSpec::Switch { paused: checking.pointer(paused)?, read, pause, resume })
+                Ok(HttpTargetSpec::Switch {
+                    paused: checking.validate_json_pointer(paused)?,
+                    read,
+                    pause,
+                    resume,
+                })
             }
             (_, _, _) => {
                 let message = "[state] must have exactly one of `slots` (a pool), `number`, `choice` or `paused` (a \
@@ -359,7 +364,7 @@ impl SetStateSections {
         })?;
         let words = [Placeholder::Target, Placeholder::Seq, Placeholder::Plan, Placeholder::Key, word];
         let checked =
-            checking.request(set.get_ref(), AllowedPlaceholders { placeholders: &words, secrets })?;
+            checking.parse_request(set.get_ref(), AllowedPlaceholders { placeholders: &words, secrets })?;
         checking.require_placeholder(&set, &checked, &[word], &name)?;
         Ok(checked)
     }
@@ -373,7 +378,7 @@ impl SetStateSections {
         let known = AllowedPlaceholders { placeholders: &SWITCH_PLACEHOLDERS, secrets };
         match (self.set, self.pause, self.resume) {
             (Some(set), None, None) => {
-                let checked = checking.request(set.get_ref(), known)?;
+                let checked = checking.parse_request(set.get_ref(), known)?;
                 checking.require_placeholder(
                     &set,
                     &checked,
@@ -382,9 +387,10 @@ impl SetStateSections {
                 )?;
                 Ok((checked.clone(), checked))
             }
-            (None, Some(pause), Some(resume)) => {
-                Ok((checking.request(pause.get_ref(), known)?, checking.request(resume.get_ref(), known)?))
-            }
+            (None, Some(pause), Some(resume)) => Ok((
+                checking.parse_request(pause.get_ref(), known)?,
+                checking.parse_request(resume.get_ref(), known)?,
+            )),
             (Some(_), _, _) | (None, _, _) => {
                 let message = "a switch needs either [set], or both [pause] and [resume]";
                 Err(checking.error(state, message))
@@ -398,13 +404,13 @@ impl HttpFileValidator<'_> {
         self.source.error(span, message)
     }
 
-    fn secret(
+    fn load_secret(
         &self,
         name: &Spanned<String>,
         text: Spanned<SecretText>,
     ) -> Result<(SecretSource, Secret), ConfigError> {
         let span = text.span();
-        let index = match text.into_inner() {
+        let source_of_secret = match text.into_inner() {
             SecretText { file: Some(file), env: None } => SecretSource::File(self.base_dir.join(file)),
             SecretText { file: None, env: Some(variable) } => SecretSource::Environment(variable),
             SecretText { file: Some(_), env: Some(_) } | SecretText { file: None, env: None } => {
@@ -412,8 +418,8 @@ impl HttpFileValidator<'_> {
                 return Err(self.error(span, message));
             }
         };
-        match index.read() {
-            Ok(content) => Ok((index, content)),
+        match source_of_secret.read() {
+            Ok(content) => Ok((source_of_secret, content)),
             Err(error) => Err(self.error(span, with_causes(&error))),
         }
     }
@@ -436,7 +442,7 @@ impl HttpFileValidator<'_> {
         }
     }
 
-    fn pointer(&self, pointer: &Spanned<String>) -> Result<String, ConfigError> {
+    fn validate_json_pointer(&self, pointer: &Spanned<String>) -> Result<String, ConfigError> {
         let text = pointer.get_ref();
         if text.is_empty() || text.starts_with('/') {
             Ok(text.clone())
@@ -447,13 +453,13 @@ impl HttpFileValidator<'_> {
         }
     }
 
-    fn request(
+    fn parse_request(
         &self,
         text: &RequestText,
         known: AllowedPlaceholders<'_>,
     ) -> Result<RequestTemplate, ConfigError> {
         let samples = sample_values(known, self.secrets);
-        let url = self.template(&text.url, known)?;
+        let url = self.parse_template(&text.url, known)?;
         let address = url.render(&samples, ValueEscaping::Url);
         HttpClient::new().check(&address).map_err(|error| {
             self.error(text.url.span(), error.with_address(&url.render_redacted(&samples)).to_string())
@@ -465,7 +471,7 @@ impl HttpFileValidator<'_> {
         }
         let mut headers = Vec::new();
         for (name, value) in &text.headers {
-            let template = self.template(value, known)?;
+            let template = self.parse_template(value, known)?;
             let name = name
                 .get_ref()
                 .parse::<HeaderName>()
@@ -480,10 +486,10 @@ impl HttpFileValidator<'_> {
         }
         let body = match &text.body {
             None => None,
-            Some(body) => Some(self.body(body, &mut headers, &samples, known)?),
+            Some(body) => Some(self.parse_body(body, &mut headers, &samples, known)?),
         };
-        let expect = self.statuses(&text.expect)?;
-        let done = self.statuses(&text.done)?;
+        let expect = self.parse_status_codes(&text.expect)?;
+        let done = self.parse_status_codes(&text.done)?;
         if let Some(twice) =
             text.done.iter().find(|code| text.expect.iter().any(|other| other.get_ref() == code.get_ref()))
         {
@@ -500,14 +506,14 @@ impl HttpFileValidator<'_> {
         Ok(RequestTemplate { method, url, headers, body, expect, done })
     }
 
-    fn body(
+    fn parse_body(
         &self,
         text: &Spanned<String>,
         headers: &mut Vec<(HeaderName, TextTemplate)>,
         samples: &PlaceholderValues,
         known: AllowedPlaceholders<'_>,
     ) -> Result<(TextTemplate, ValueEscaping), ConfigError> {
-        let body = self.template(text, known)?;
+        let body = self.parse_template(text, known)?;
         let media_type = headers.iter().find(|(name, _)| *name == header::CONTENT_TYPE);
         let form = match media_type.map(|(_, value)| value.render(samples, ValueEscaping::Plain)) {
             None => ValueEscaping::Json,
@@ -516,7 +522,7 @@ impl HttpFileValidator<'_> {
             Some(_) => ValueEscaping::Plain,
         };
         if media_type.is_none() {
-            headers.push((header::CONTENT_TYPE, TextTemplate::plain("application/json")));
+            headers.push((header::CONTENT_TYPE, TextTemplate::from_literal("application/json")));
         }
         if form == ValueEscaping::Json {
             let sample = body.render(samples, ValueEscaping::Json);
@@ -530,7 +536,7 @@ impl HttpFileValidator<'_> {
         Ok((body, form))
     }
 
-    fn template(
+    fn parse_template(
         &self,
         text: &Spanned<String>,
         known: AllowedPlaceholders<'_>,
@@ -544,7 +550,7 @@ impl HttpFileValidator<'_> {
         })
     }
 
-    fn statuses(&self, codes: &[Spanned<u16>]) -> Result<Vec<StatusCode>, ConfigError> {
+    fn parse_status_codes(&self, codes: &[Spanned<u16>]) -> Result<Vec<StatusCode>, ConfigError> {
         let status = |code: &Spanned<u16>| match StatusCode::from_u16(*code.get_ref()) {
             Ok(status) if status.as_u16() >= 200 && status.as_u16() < 600 => Ok(status),
             Ok(_) | Err(_) => {

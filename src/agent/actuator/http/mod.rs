@@ -23,7 +23,7 @@ use self::{
     template::{Placeholder, PlaceholderValues, ValueEscaping},
 };
 use super::{
-    Actuator, ActuatorError, Secret, advice_for_status, describe_target_kind, redacted_excerpt,
+    Actuator, ActuatorError, Secret, describe_target_kind, next_step_for_status, redacted_excerpt,
     response_excerpt,
 };
 use quorate_documents::{
@@ -117,7 +117,7 @@ impl HttpActuator {
                 doing: doing(),
                 status: answer.status,
                 said: response_excerpt(&answer, values.secrets.values()),
-                next: advice_for_status(answer.status),
+                next: next_step_for_status(answer.status),
                 retry_after: answer.retry_after,
             })
         }
@@ -216,7 +216,7 @@ impl Actuator for HttpActuator {
             ApplyGoal::Rollback | ApplyGoal::Revert => "rollback",
         };
         words.insert(Placeholder::Key, format!("{}-{attempt}-{way}", plan.digest()));
-        let request = match (aim.of(document), &self.file.target) {
+        let request = match (aim.state_in(document), &self.file.target) {
             (
                 DesiredState::Slots { slots: number },
                 HttpTargetSpec::Value { word: word @ Placeholder::Slots, set, .. },

@@ -7,7 +7,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::BTreeMap;
 
 use super::super::secret::{REDACTED, Secret};
-use quorate_runtime::config_file::nearest;
+use quorate_runtime::config_file::closest_name;
 
 /// A built-in placeholder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -122,7 +122,7 @@ impl TextTemplate {
         let mut rest = text;
         while let Some(open) = rest.find('{') {
             let after = &rest[open + 1..];
-            let name = after.split_once('}').map(|(name, _)| name).filter(|name| is_name(name));
+            let name = after.split_once('}').map(|(name, _)| name).filter(|name| is_placeholder_name(name));
             let Some(name) = name else {
                 plain.push_str(&rest[..=open]);
                 rest = after;
@@ -143,7 +143,7 @@ impl TextTemplate {
     }
 
     /// Creates a template without placeholders.
-    pub(super) fn plain(text: &str) -> Self {
+    pub(super) fn from_literal(text: &str) -> Self {
         Self(vec![TemplateSegment::Text(text.to_owned())])
     }
 
@@ -176,7 +176,7 @@ impl TextTemplate {
 
     /// Renders a URL like [`Self::render`], but replaces each secret with `(secret)` for display.
     pub(super) fn render_redacted(&self, values: &PlaceholderValues) -> String {
-        let hide = |name: &String| (name.clone(), Secret::received(REDACTED.to_owned()));
+        let hide = |name: &String| (name.clone(), Secret::from_network(REDACTED.to_owned()));
         let secrets = values.secrets.keys().map(hide).collect();
         self.render(&PlaceholderValues { secrets, ..values.clone() }, ValueEscaping::Url)
     }
@@ -208,28 +208,34 @@ impl AllowedPlaceholders<'_> {
         }
         let placeholder = format!("{{{name}}}");
         let message = if Placeholder::ALL.iter().any(|(_, other)| *other == name) {
-            format!("{placeholder} has no value in this request; available placeholders: {}", self.list())
+            format!(
+                "{placeholder} has no value in this request; available placeholders: {}",
+                self.format_list()
+            )
         } else {
             let secrets: Vec<String> =
                 self.secrets.iter().map(|secret| format!("{SECRET_PREFIX}{secret}")).collect();
             let names =
                 self.placeholders.iter().map(|word| word.name()).chain(secrets.iter().map(String::as_str));
-            match nearest(name, names) {
+            match closest_name(name, names) {
                 Some(near) => format!("unknown placeholder {placeholder}; did you mean {{{near}}}?"),
-                None => format!("unknown placeholder {placeholder}; available placeholders: {}", self.list()),
+                None => format!(
+                    "unknown placeholder {placeholder}; available placeholders: {}",
+                    self.format_list()
+                ),
             }
         };
         Err(BadPlaceholder { placeholder, message })
     }
 
-    fn list(&self) -> String {
+    fn format_list(&self) -> String {
         let words = self.placeholders.iter().map(|word| format!("{{{}}}", word.name()));
         let secrets = self.secrets.iter().map(|secret| format!("{{{SECRET_PREFIX}{secret}}}"));
         words.chain(secrets).collect::<Vec<_>>().join(", ")
     }
 }
 
-fn is_name(text: &str) -> bool {
+fn is_placeholder_name(text: &str) -> bool {
     text.starts_with(|first: char| first.is_ascii_alphabetic())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
@@ -271,7 +277,7 @@ mod tests {
             ]
             .map(|(word, value)| (word, value.to_owned()))
             .into(),
-            secrets: [("token".to_owned(), Secret::received("s3 cret".to_owned()))].into(),
+            secrets: [("token".to_owned(), Secret::from_network("s3 cret".to_owned()))].into(),
             labels: [("pool".to_owned(), "a:b".to_owned())].into(),
         }
     }

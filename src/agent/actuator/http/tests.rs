@@ -115,7 +115,7 @@ fn write_token(directory: &Path, token: &str) {
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).expect("the test owns the path");
 }
 
-fn http(text: &str, server: &str, directory: &Path) -> HttpActuator {
+fn http_actuator(text: &str, server: &str, directory: &Path) -> HttpActuator {
     let file = HttpFile::parse("engine.toml", &text.replace("SERVER", server), directory);
     HttpActuator::new(file.unwrap_or_else(|error| panic!("{error}")), HttpClient::new())
 }
@@ -133,7 +133,7 @@ fn the_examples_for_other_engines_are_correct() {
 #[tokio::test]
 async fn a_pool_is_read_and_set_by_the_files_requests() {
     let (server, directory) = (RecordedAirflow::start().await, dir_with_token());
-    let http = http(POOL_FILE, &server.url, directory.path());
+    let http = http_actuator(POOL_FILE, &server.url, directory.path());
     assert_eq!(http.read(&plan()).await.expect("the read succeeds"), slots(3));
     http.set(&certified_plan(&plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
@@ -148,7 +148,7 @@ async fn a_pool_is_read_and_set_by_the_files_requests() {
 #[tokio::test]
 async fn a_reused_idempotency_key_counts_as_done_and_rollbacks_and_new_attempts_get_new_keys() {
     let (server, directory) = (RecordedAirflow::start().await, dir_with_token());
-    let http = http(DAG_RUN_FILE, &server.url, directory.path());
+    let http = http_actuator(DAG_RUN_FILE, &server.url, directory.path());
     for _ in 0..2 {
         http.set(&certified_plan(&plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
             .await
@@ -180,9 +180,9 @@ async fn a_reused_idempotency_key_counts_as_done_and_rollbacks_and_new_attempts_
 }
 
 #[tokio::test]
-async fn a_conflict_is_an_error_unless_listed_in_done() {
+async fn a_conflict_status_is_an_error_unless_the_file_lists_it_as_already_applied() {
     let (server, directory) = (RecordedAirflow::start().await, dir_with_token());
-    let http = http(&DAG_RUN_FILE.replace("done = [409]", ""), &server.url, directory.path());
+    let http = http_actuator(&DAG_RUN_FILE.replace("done = [409]", ""), &server.url, directory.path());
     http.set(&certified_plan(&plan()), ApplyGoal::Desired, PlanAttempt::FIRST).await.expect("it is new");
     match http.set(&certified_plan(&plan()), ApplyGoal::Desired, PlanAttempt::FIRST).await {
         Err(ActuatorError::EngineRefused { status: StatusCode::CONFLICT, .. }) => {}
@@ -199,7 +199,7 @@ async fn a_switch_is_paused_and_resumed() {
         .expect("split yields at least one part")
         .replace("[pause]", "[set]");
     for text in [SWITCH_FILE, &by_one] {
-        let http = http(text, &server.url, directory.path());
+        let http = http_actuator(text, &server.url, directory.path());
         assert_eq!(http.read(&pause_plan()).await.expect("the read succeeds"), DesiredState::Running {});
         http.set(&certified_plan(&pause_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
             .await
@@ -257,7 +257,7 @@ async fn a_number_and_a_choice_are_read_and_set() {
             "[read]\nmethod = \"GET\"\nurl = \"SERVER/it\"\n[state]\n{word} = \"/it\"\n\
              [set]\nmethod = \"PUT\"\nurl = \"SERVER/it\"\nbody = '{body}'\n"
         );
-        let http = http(&file, &url, directory.path());
+        let http = http_actuator(&file, &url, directory.path());
         assert_eq!(http.read(&plan).await.expect("the read succeeds"), plan.preconditions.state);
         http.set(&certified_plan(&plan), ApplyGoal::Desired, PlanAttempt::FIRST)
             .await
@@ -277,7 +277,7 @@ async fn a_number_and_a_choice_are_read_and_set() {
 
 #[test]
 fn an_invalid_name_is_reported_with_secrets_redacted() {
-    let secrets = BTreeMap::from([("token".to_owned(), Secret::received("token-1".to_owned()))]);
+    let secrets = BTreeMap::from([("token".to_owned(), Secret::from_network("token-1".to_owned()))]);
     let value = serde_json::json!("who has token-1");
     let error = ResponseValue { value: &value, pointer: "/it", secrets: &secrets }
         .as_choice()
@@ -286,7 +286,7 @@ fn an_invalid_name_is_reported_with_secrets_redacted() {
     assert!(!error.to_string().contains("token-1"), "{error}");
 }
 
-fn notice() -> Plan {
+fn notification_plan() -> Plan {
     let policy = ShortName::new("scheduler-silent").expect("the value is valid");
     let since = UnixMillis::new(1_800_000_000_000);
     plan_changing_state(Limits::Notice {}, DesiredState::Untold {}, DesiredState::Told { policy, since })
@@ -295,11 +295,11 @@ fn notice() -> Plan {
 #[tokio::test]
 async fn a_notification_includes_the_policy_series_and_start_time() {
     let (url, reported) = start_mock_engine("").await;
-    let plan = notice();
+    let plan = notification_plan();
     let text = "[tell]\nmethod = \"PUT\"\nurl = \"SERVER/it\"\n\
                 body = '{\"text\":\"{policy} since {since}: {series}\",\"key\":\"{key}\"}'\n";
     let directory = dir_with_token();
-    let http = http(text, &url, directory.path());
+    let http = http_actuator(text, &url, directory.path());
     http.set(&certified_plan(&plan), ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
         .expect("the change succeeds");
@@ -324,7 +324,7 @@ async fn a_notification_includes_the_policy_series_and_start_time() {
 #[tokio::test]
 async fn a_rejected_token_is_not_leaked_and_its_file_is_read_again() {
     let (server, directory) = (RecordedAirflow::start().await, dir_with_token());
-    let http = http(POOL_FILE, &server.url, directory.path());
+    let http = http_actuator(POOL_FILE, &server.url, directory.path());
     server.engine().token = "token-2".to_owned();
     let error = http.read(&plan()).await.expect_err("the token is old").to_string();
     assert!(error.contains("401") && error.contains("Token Expired") && error.contains("next:"), "{error}");
@@ -338,7 +338,7 @@ async fn a_rejected_token_is_not_leaked_and_its_file_is_read_again() {
 
 /// Models Slack and Teams webhooks, where the URL itself is the credential.
 #[tokio::test]
-async fn a_webhooks_secret_is_a_part_of_its_url_or_the_whole_and_never_shown() {
+async fn a_secret_can_be_part_or_all_of_a_webhook_url_and_is_never_shown() {
     let routes = Router::new().route(
         "/services/{team}/{hook}",
         axum::routing::post(
@@ -358,9 +358,9 @@ async fn a_webhooks_secret_is_a_part_of_its_url_or_the_whole_and_never_shown() {
         let text = format!(
             "[secret.hook]\nfile = \"token\"\n[tell]\nmethod = \"POST\"\nurl = \"{address}\"\nbody = '[\"{{policy}}\"]'\n"
         );
-        http(&text, &url, directory.path())
+        http_actuator(&text, &url, directory.path())
     };
-    let notice = certified_plan(&notice());
+    let notice = certified_plan(&notification_plan());
     let closed = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let away = format!("http://{}/services/team/hook-3", closed.local_addr().expect("it is bound"));
     drop(closed);
@@ -439,7 +439,7 @@ async fn a_response_that_does_not_match_the_file_is_reported() {
             )
             .replace("\"/slots\"", "\"/pool/slots\"");
         let text = format!("timeout = \"{timeout}\"\nanswer_bytes = 1000\n{text}");
-        let error = http(&text, &url, directory.path()).read(&plan()).await.expect_err(answer);
+        let error = http_actuator(&text, &url, directory.path()).read(&plan()).await.expect_err(answer);
         let cause = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
         let reported = format!("{error}: {cause}");
         assert!(reported.contains(message), "{reported}");
@@ -448,7 +448,8 @@ async fn a_response_that_does_not_match_the_file_is_reported() {
     let switch = SWITCH_FILE
         .replace("SERVER/api/v2/dags/flaky_ingest\"", "SERVER/7\"")
         .replace("is_paused\"\n\n", "pool\"\n\n");
-    let error = http(&switch, &url, directory.path()).read(&pause_plan()).await.expect_err("the value is 7");
+    let error =
+        http_actuator(&switch, &url, directory.path()).read(&pause_plan()).await.expect_err("the value is 7");
     assert!(error.to_string().contains("7 at \"/pool\" is neither true nor false"), "{error}");
 }
 

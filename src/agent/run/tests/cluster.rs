@@ -62,7 +62,7 @@ impl Actuator for ScriptedTarget {
         attempt: PlanAttempt,
     ) -> Result<(), ActuatorError> {
         self.changes.lock().expect("the lock is not poisoned").push((aim, attempt));
-        let landed = (self.resulting_state)(aim.of(plan.document()), aim);
+        let landed = (self.resulting_state)(aim.state_in(plan.document()), aim);
         let landed = landed.ok_or_else(self.error)?;
         *self.state.lock().expect("the lock is not poisoned") = landed;
         Ok(())
@@ -88,14 +88,14 @@ impl FeedCluster {
     pub(super) async fn start() -> Self {
         let (feed, seen) = watch::channel(Arc::new(Feed::new(verified_root(), [target()])));
         let (commands, receipts) = mpsc::channel(100);
-        let (api, mut submissions) = api_over(seen);
+        let (api, mut submissions) = api_with_feed(seen);
         let waiting = api.submitter.waiting().clone();
         tokio::spawn(async move {
             while let Some(CommandSubmission { command, answer, .. }) = submissions.next().await {
                 let (digest, encoded) = (command.digest(), command);
-                let command = ControlCommand::decode(encoded.head(), &SharedBody::of(encoded.body()))
+                let command = ControlCommand::decode(encoded.head(), &SharedBody::new(encoded.body()))
                     .expect("the value is valid");
-                waiting.ordered([digest]);
+                waiting.mark_ordered([digest]);
                 if commands.send(command).await.is_err() {
                     break;
                 }
@@ -127,7 +127,7 @@ impl FeedCluster {
         });
     }
 
-    pub(super) async fn receipt(&mut self) -> Receipt {
+    pub(super) async fn next_receipt(&mut self) -> Receipt {
         match self.receipts.recv().await {
             Some(ControlCommand::Receipt { envelope }) => {
                 let cluster = committee().cluster();
@@ -144,7 +144,7 @@ impl FeedCluster {
     /// replicas.
     pub(super) async fn receipt_with_counter(&mut self, counter: u64) -> Receipt {
         loop {
-            let receipt = self.receipt().await;
+            let receipt = self.next_receipt().await;
             if receipt.counter == counter {
                 return receipt;
             }

@@ -20,7 +20,7 @@ use quorate_types::TargetId;
 
 const MAX_CONCURRENCY: u16 = 4;
 
-fn id(number: u16) -> TargetId {
+fn target_id(number: u16) -> TargetId {
     TargetId::new(format!("pool/{number:02}")).expect("a valid name")
 }
 
@@ -52,7 +52,7 @@ impl Actuator for MockPools {
     async fn set(&self, plan: &Certified<Plan>, aim: ApplyGoal, _: PlanAttempt) -> Result<(), ActuatorError> {
         self.0.send_modify(|seen| {
             seen.sets += 1;
-            seen.states.insert(plan.document().target.clone(), aim.of(plan.document()));
+            seen.states.insert(plan.document().target.clone(), aim.state_in(plan.document()));
         });
         Ok(())
     }
@@ -75,8 +75,8 @@ impl MockPools {
         self.0.subscribe().wait_for(holds).await.expect("the sender is alive");
     }
 
-    fn hang(&self, numbers: std::ops::Range<u16>) {
-        self.0.send_modify(|seen| seen.hanging = numbers.map(id).collect());
+    fn block_reads_of(&self, numbers: std::ops::Range<u16>) {
+        self.0.send_modify(|seen| seen.hanging = numbers.map(target_id).collect());
     }
 }
 
@@ -96,7 +96,7 @@ struct FleetTestCluster {
 
 impl FleetTestCluster {
     async fn start() -> Self {
-        let (feed, seen) = watch::channel(Arc::new(Feed::new(verified_root(), (0..80).map(id))));
+        let (feed, seen) = watch::channel(Arc::new(Feed::new(verified_root(), (0..80).map(target_id))));
         let (mut addresses, roster) = (Vec::new(), watch::Sender::<Option<Roster>>::default());
         let roster_request_count = watch::Sender::<usize>::default();
         for is_released in [false, true] {
@@ -118,7 +118,7 @@ impl FleetTestCluster {
                     }
                 }
             });
-            addresses.push(serve(router(api_over(seen.clone()).0).layer(front)).await.0);
+            addresses.push(serve(router(api_with_feed(seen.clone()).0).layer(front)).await.0);
         }
         let pools = MockPools(
             watch::Sender::default(),
@@ -144,7 +144,7 @@ impl FleetTestCluster {
                     targets: Vec::new(),
                     ..fresh_head(number, mode, &self.plan)
                 };
-                for target in [id(2 * shard), id(2 * shard + 1)] {
+                for target in [target_id(2 * shard), target_id(2 * shard + 1)] {
                     let plan = Plan { target: target.clone(), ..self.plan.clone() };
                     let plan = certified_plan(&plan);
                     head.targets.push(HeadEntry { target, seq: self.plan.seq, plan: plan.digest(), mode });
@@ -161,7 +161,10 @@ impl FleetTestCluster {
         let entry = |(target, owner, is_bound): &(u16, &str, bool)| {
             let agents = Vec::from_iter(is_bound.then(|| agent_key().public().id()));
             let (owner, limits) = ((*owner).to_owned(), self.plan.limits.clone());
-            (id(*target), RosterEntry { owner, agents, labels: BTreeMap::new(), limits, initial: slots(3) })
+            (
+                target_id(*target),
+                RosterEntry { owner, agents, labels: BTreeMap::new(), limits, initial: slots(3) },
+            )
         };
         let roster =
             Roster { v: 1, stale_after: LONG_STALE_AFTER, targets: targets.iter().map(entry).collect() };
@@ -185,7 +188,7 @@ impl FleetTestCluster {
         });
     }
 
-    fn agent(&self, name: &str, stale_after: Millis) -> FleetAgentUnderTest {
+    fn start_agent(&self, name: &str, stale_after: Millis) -> FleetAgentUnderTest {
         let AgentSettings { key, replicas, .. } = settings(&self.addresses, self.dir.path(), stale_after);
         let settings = FleetSettings {
             root: verified_root(),
@@ -230,20 +233,20 @@ impl FleetAgentUnderTest {
 #[tokio::test]
 async fn all_shards_are_found_and_a_target_that_hangs_delays_no_other() {
     let site = FleetTestCluster::start().await;
-    site.pools.hang(0..1);
+    site.pools.block_reads_of(0..1);
     site.publish(0..2, 50, Mode::Act);
-    let mut agent = site.agent("state", LONG_STALE_AFTER);
+    let mut agent = site.start_agent("state", LONG_STALE_AFTER);
     agent.wait_for_events(3, "receipt sent").await;
     // Publish more shards than the first request covers, with lower head numbers than the known shards.
     site.publish(2..34, 8, Mode::Act);
     agent.wait_for_events(67, "receipt sent").await;
-    assert_eq!(site.pools.0.borrow().states, (1..68).map(|number| (id(number), slots(6))).collect());
-    site.pools.hang(0..0);
+    assert_eq!(site.pools.0.borrow().states, (1..68).map(|number| (target_id(number), slots(6))).collect());
+    site.pools.block_reads_of(0..0);
     agent.wait_for_events(68, "receipt sent").await;
     let is_blame = |event: &AgentEvent| matches!(event, AgentEvent::ReplicaFault { kind, .. } if *kind != ResponseFaultKind::Slow);
     assert!(!agent.received.iter().any(is_blame), "{:?}", agent.received);
 
-    let mut second = site.agent("second", LONG_STALE_AFTER);
+    let mut second = site.start_agent("second", LONG_STALE_AFTER);
     second.wait_for_events(68, "plan 37 changes nothing").await;
     assert_eq!(site.pools.0.borrow().sets, 68);
     agent.stop().await.and(second.stop().await).expect("both agents exit cleanly");
@@ -252,13 +255,13 @@ async fn all_shards_are_found_and_a_target_that_hangs_delays_no_other() {
 #[tokio::test]
 async fn requests_are_bounded_and_a_stop_reaches_targets_waiting_for_a_permit() {
     let site = FleetTestCluster::start().await;
-    site.pools.hang(0..12);
+    site.pools.block_reads_of(0..12);
     site.publish(0..6, 8, Mode::Act);
-    let mut agent = site.agent("state", LONG_STALE_AFTER);
+    let mut agent = site.start_agent("state", LONG_STALE_AFTER);
     site.pools.wait_until(|seen| seen.reads_in_flight >= MAX_CONCURRENCY.into()).await;
     site.publish(0..6, 9, Mode::Hold);
     agent.wait_for_events(8, "on hold").await;
-    site.pools.hang(0..0);
+    site.pools.block_reads_of(0..0);
     agent.wait_for_events(12, "on hold").await;
     agent.stop().await.expect("the agent exits cleanly");
     let seen = site.pools.0.borrow();
@@ -269,7 +272,7 @@ async fn requests_are_bounded_and_a_stop_reaches_targets_waiting_for_a_permit() 
 async fn after_a_restart_without_heads_plans_are_rolled_back_unless_stopped_or_damaged() {
     let site = FleetTestCluster::start().await;
     site.publish(0..2, 8, Mode::Act);
-    let mut agent = site.agent("state", LONG_STALE_AFTER);
+    let mut agent = site.start_agent("state", LONG_STALE_AFTER);
     agent.wait_for_events(4, "receipt sent").await;
     site.publish(1..3, 9, Mode::Hold);
     agent.wait_for_events(2, "on hold").await;
@@ -279,7 +282,7 @@ async fn after_a_restart_without_heads_plans_are_rolled_back_unless_stopped_or_d
     site.feed.send_replace(Arc::new(Feed::new(verified_root(), [])));
     site.publish(1..2, 8, Mode::Act);
     std::fs::write(site.dir.path().join("state/targets/pool+01.state"), "").expect("the test owns the path");
-    let mut agent = site.agent("state", Millis::from_secs(1));
+    let mut agent = site.start_agent("state", Millis::from_secs(1));
     agent.wait_for_events(1, "not served").await;
     agent.wait_for_events(1, "rolled back plan 37").await;
     agent.wait_for_events(2, "heads are stale and the newest one has the target on hold").await;
@@ -288,10 +291,10 @@ async fn after_a_restart_without_heads_plans_are_rolled_back_unless_stopped_or_d
 }
 
 #[tokio::test]
-async fn a_contradiction_in_one_shard_stops_all_targets_until_it_is_cleared() {
+async fn equivocation_in_one_shard_stops_all_targets_until_an_operator_clears_it() {
     let mut site = FleetTestCluster::start().await;
     site.publish(0..2, 8, Mode::Act);
-    let mut agent = site.agent("state", LONG_STALE_AFTER);
+    let mut agent = site.start_agent("state", LONG_STALE_AFTER);
     agent.wait_for_events(4, "receipt sent").await;
     site.plan.desired = slots(7);
     site.publish(1..2, 9, Mode::Act);
@@ -300,20 +303,20 @@ async fn a_contradiction_in_one_shard_stops_all_targets_until_it_is_cleared() {
 
     (site.plan.seq, site.plan.preconditions.state) = (CycleNumber::new(38), slots(6));
     site.publish(0..2, 10, Mode::Act);
-    let mut agent = site.agent("state", LONG_STALE_AFTER);
+    let mut agent = site.start_agent("state", LONG_STALE_AFTER);
     agent.wait_for_events(1, "stopping").await;
     assert!(matches!(agent.stop().await, Err(AgentError::Equivocation { .. })));
     assert_eq!(site.pools.0.borrow().sets, 4);
 
     let directory = site.dir.path().join("state");
     assert!(
-        StateFile::open(&directory, &verified_root(), &id(0)).is_err(),
+        StateFile::open(&directory, &verified_root(), &target_id(0)).is_err(),
         "a single-target agent would start without the high-water marks"
     );
     AgentStateDir::open(&directory, &verified_root())
         .and_then(|directory| directory.clear())
         .expect("the agent has ended");
-    let mut agent = site.agent("state", LONG_STALE_AFTER);
+    let mut agent = site.start_agent("state", LONG_STALE_AFTER);
     agent.wait_for_events(4, "applied plan 38").await;
     agent.stop().await.expect("the agent exits cleanly");
 }
@@ -325,7 +328,7 @@ async fn a_single_target_agent_finds_its_shard_without_reporting_replica_faults(
     site.publish(2..3, 8, Mode::Act);
     for awaited in ["receipt sent", "up to date"] {
         let mut settings = settings(&site.addresses, site.dir.path(), LONG_STALE_AFTER);
-        (settings.trust.target, settings.trust.clock_tolerance) = (id(5), LONG_STALE_AFTER);
+        (settings.trust.target, settings.trust.clock_tolerance) = (target_id(5), LONG_STALE_AFTER);
         let (sender, mut events) = mpsc::channel(100);
         let mut agent =
             Agent::open(settings, site.pools.clone(), sender).expect("the state directory is not locked");
@@ -342,32 +345,37 @@ async fn a_single_target_agent_finds_its_shard_without_reporting_replica_faults(
         };
         Box::pin(agent.run(reported)).await.expect("the agent exits cleanly");
     }
-    assert_eq!(site.pools.0.borrow().states, [(id(5), slots(6))].into());
+    assert_eq!(site.pools.0.borrow().states, [(target_id(5), slots(6))].into());
 }
 
 #[tokio::test]
-async fn only_bound_targets_of_the_pinned_owner_are_served_also_after_a_restart() {
+async fn only_targets_with_the_agents_key_and_pinned_owner_are_served_even_after_a_restart() {
     for has_digest in [true, false] {
         let site = FleetTestCluster::start().await;
         site.publish_roster(8, &[(0, "ours", true), (1, "ours", false)], has_digest);
-        let mut agent = site.agent("state", Millis::from_secs(60));
+        let mut agent = site.start_agent("state", Millis::from_secs(60));
         agent.wait_for_events(1, "not served: this agent's key is not bound").await;
         agent.wait_for_events(1, "receipt sent").await;
-        agent.wait_for_events(1, "warning: the agent's `stale_after` (60 s) is shorter than the cluster's (300 s)").await;
+        agent
+            .wait_for_events(
+                1,
+                "warning: the agent's `stale_after` (60 s) is shorter than the cluster's (300 s)",
+            )
+            .await;
         agent.stop().await.expect("the agent exits cleanly");
         site.publish_roster(9, &[(0, "ours", true), (2, "theirs", true), (3, "ours", true)], has_digest);
-        let mut agent = site.agent("state", LONG_STALE_AFTER);
+        let mut agent = site.start_agent("state", LONG_STALE_AFTER);
         agent.wait_for_events(1, "not served: it belongs to theirs").await;
         agent.wait_for_events(1, "applied plan").await;
         site.publish_roster(10, &[(3, "ours", true)], has_digest);
         agent.wait_for_events(1, "the target was removed").await;
         agent.stop().await.expect("the agent exits cleanly");
-        assert_eq!(site.pools.0.borrow().states, [(id(0), slots(6)), (id(3), slots(6))].into());
+        assert_eq!(site.pools.0.borrow().states, [(target_id(0), slots(6)), (target_id(3), slots(6))].into());
     }
 }
 
 #[tokio::test]
-async fn a_roster_that_does_not_match_the_head_grants_no_access() {
+async fn a_list_of_owners_and_agent_keys_that_does_not_match_the_head_grants_no_access() {
     let site = FleetTestCluster::start().await;
     site.publish_roster(8, &[(0, "ours", false)], true);
     let genuine = site.roster.borrow().clone();
@@ -375,7 +383,7 @@ async fn a_roster_that_does_not_match_the_head_grants_no_access() {
         let entries = roster.iter_mut().flat_map(|roster| roster.targets.values_mut());
         entries.for_each(|entry| entry.agents.push(agent_key().public().id()));
     });
-    let mut agent = site.agent("state", LONG_STALE_AFTER);
+    let mut agent = site.start_agent("state", LONG_STALE_AFTER);
     let asked = site.roster_request_count.subscribe().wait_for(|asked| *asked > 2).await.map(drop);
     asked.expect("the sender is alive");
     site.roster.send_replace(genuine);

@@ -1,14 +1,14 @@
 //! Tests for readings that are only a lower bound or a histogram bucket (rules 3).
 
 use super::{
-    Condition, IndicatorReading, Interval, Quantity, Symptom, ThresholdSide, confirmed, exactly, findings,
-    threshold,
+    Condition, IndicatorReading, Interval, Quantity, Symptom, ThresholdSide, as_confirmed_windows,
+    exact_reading, run_policy, threshold,
 };
 use quorate_documents::policy::DetectorSpec;
 use quorate_types::Millis;
 
-fn at_least(value: i64) -> IndicatorReading {
-    IndicatorReading::Fresh(Interval::point(Quantity::from_i64(value)).or_more())
+fn lower_bound_reading(value: i64) -> IndicatorReading {
+    IndicatorReading::Fresh(Interval::point(Quantity::from_i64(value)).without_upper_bound())
 }
 
 fn bucket(lower: i64, upper: i64) -> IndicatorReading {
@@ -19,7 +19,7 @@ fn bucket(lower: i64, upper: i64) -> IndicatorReading {
 }
 
 fn symptoms(condition: Condition, readings: &[IndicatorReading]) -> Vec<Option<Symptom>> {
-    findings(condition, &confirmed(readings))
+    run_policy(condition, &as_confirmed_windows(readings))
         .into_iter()
         .map(|found| found.map(|(symptom, _)| symptom))
         .collect()
@@ -30,7 +30,13 @@ const DISPUTED: Option<Symptom> = Some(Symptom::Disputed);
 
 #[test]
 fn a_lower_bound_can_start_but_not_end_an_above_threshold_symptom() {
-    let readings = [at_least(2), at_least(25), at_least(0), exactly(10), exactly(5)];
+    let readings = [
+        lower_bound_reading(2),
+        lower_bound_reading(25),
+        lower_bound_reading(0),
+        exact_reading(10),
+        exact_reading(5),
+    ];
     assert_eq!(
         symptoms(threshold(ThresholdSide::Above, 20, 5, 0), &readings),
         [None, FOUND, DISPUTED, FOUND, None]
@@ -39,7 +45,7 @@ fn a_lower_bound_can_start_but_not_end_an_above_threshold_symptom() {
 
 #[test]
 fn a_lower_bound_never_starts_a_below_threshold_symptom() {
-    let readings = [at_least(0), exactly(3), exactly(0), at_least(9)];
+    let readings = [lower_bound_reading(0), exact_reading(3), exact_reading(0), lower_bound_reading(9)];
     assert_eq!(symptoms(threshold(ThresholdSide::Below, 1, 5, 0), &readings), [DISPUTED, None, FOUND, None]);
 }
 
@@ -55,7 +61,8 @@ fn a_threshold_on_a_bucket_boundary_is_never_disputed() {
 
 #[test]
 fn an_undecided_window_restarts_the_hold_time() {
-    let readings = [exactly(30), at_least(1), exactly(30), exactly(30), exactly(30)];
+    let readings =
+        [exact_reading(30), lower_bound_reading(1), exact_reading(30), exact_reading(30), exact_reading(30)];
     assert_eq!(
         symptoms(threshold(ThresholdSide::Above, 20, 5, 20), &readings),
         [None, None, None, None, FOUND]
@@ -66,11 +73,11 @@ fn an_undecided_window_restarts_the_hold_time() {
 fn an_outlier_is_found_in_a_high_lower_bound_but_not_in_a_low_one() {
     let outlier = || Condition::Detection { detection: Box::new(DetectorSpec::Outlier), hold: Millis::ZERO };
     let last = |reading| {
-        let usual = (0..700).map(|nth| exactly(1_000 + nth * 7 % 13));
+        let usual = (0..700).map(|nth| exact_reading(1_000 + nth * 7 % 13));
         symptoms(outlier(), &usual.chain([reading]).collect::<Vec<_>>()).pop().flatten()
     };
     assert_eq!(
-        [exactly(3), at_least(3), at_least(9_000)].map(last),
+        [exact_reading(3), lower_bound_reading(3), lower_bound_reading(9_000)].map(last),
         [Some(Symptom::Outlier), None, Some(Symptom::Outlier)]
     );
 }

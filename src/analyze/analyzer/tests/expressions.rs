@@ -32,13 +32,17 @@ fn starvation_genesis() -> Genesis {
 
 #[test]
 fn an_expression_is_reported_once_it_holds_at_every_point_for_the_hold_time() {
-    let (yes, alive, silence) = (Finality::Confirmed, exactly(1), silent(Some(90), 10_000));
-    let (holds, ends) = ([exactly(21), exactly(1), exactly(2)], [exactly(20), exactly(1), exactly(2)]);
-    let disputed = [between(20, 21, 22), exactly(1), exactly(2)];
-    let missing = [exactly(21), silent(Some(90), 10_000), exactly(2)];
-    let unknown = [exactly(21), exactly(1), IndicatorReading::Unknown];
-    let by_zero = [exactly(21), exactly(1), exactly(0)];
-    let unread = [exactly(1), IndicatorReading::Unknown, silent(None, 0)];
+    let (yes, alive, silence) =
+        (Finality::Confirmed, exact_reading(1), reading_without_samples(Some(90), 10_000));
+    let (holds, ends) = (
+        [exact_reading(21), exact_reading(1), exact_reading(2)],
+        [exact_reading(20), exact_reading(1), exact_reading(2)],
+    );
+    let disputed = [interval_reading(20, 21, 22), exact_reading(1), exact_reading(2)];
+    let missing = [exact_reading(21), reading_without_samples(Some(90), 10_000), exact_reading(2)];
+    let unknown = [exact_reading(21), exact_reading(1), IndicatorReading::Unknown];
+    let by_zero = [exact_reading(21), exact_reading(1), exact_reading(0)];
+    let unread = [exact_reading(1), IndicatorReading::Unknown, reading_without_samples(None, 0)];
     let found = |since| Some((Symptom::Expression, agreed_time(since)));
     let output = |symptom, since| Some((symptom, agreed_time(since)));
     let steps = [
@@ -95,10 +99,18 @@ fn an_expression_is_reported_once_it_holds_at_every_point_for_the_hold_time() {
 fn the_series_that_started_a_symptom_must_be_measured_again() {
     for (odd, expected) in [(true, None), (false, Some(Symptom::Expression))] {
         let mut analyzer = Analyzer::new(&starvation_genesis());
-        let backlogs = [exactly(21), held(21, 100), held(21, 100), exactly(if odd { 1 } else { 21 })];
+        let backlogs = [
+            exact_reading(21),
+            held_reading(21, 100),
+            held_reading(21, 100),
+            exact_reading(if odd { 1 } else { 21 }),
+        ];
         for (index, backlog) in (100..).zip(backlogs) {
-            let window =
-                closed_window(index, Finality::Confirmed, vec![backlog, exactly(1), exactly(1), exactly(2)]);
+            let window = closed_window(
+                index,
+                Finality::Confirmed,
+                vec![backlog, exact_reading(1), exact_reading(1), exact_reading(2)],
+            );
             let found = analyzer.advance(&window, agreed_time(index));
             let expected = expected.filter(|_| index == 103);
             assert_eq!(found.first().map(|finding| finding.symptom), expected, "window {index}, {odd}");
@@ -129,7 +141,7 @@ fn a_combination_of_values_that_too_few_reports_contain_is_disputed() {
     for (liar, expected) in [([10, 10], Symptom::Expression), ([9, 9], Symptom::Disputed)] {
         let reports = honest.iter().cloned().chain([(report(liar), 1)]).collect();
         let by_report = BTreeMap::from([(0, PerReportValues { reports, one_honest: 2 })]);
-        let readings = vec![exactly(10), exactly(10)];
+        let readings = vec![exact_reading(10), exact_reading(10)];
         let window = MergedWindow { by_report, ..closed_window(100, Finality::Confirmed, readings) };
         let found = Analyzer::new(&genesis).advance(&window, agreed_time(100));
         assert_eq!(found.iter().map(|finding| finding.symptom).collect::<Vec<_>>(), [expected], "{liar:?}");
@@ -139,7 +151,7 @@ fn a_combination_of_values_that_too_few_reports_contain_is_disputed() {
     let by_report = BTreeMap::from([(0, PerReportValues { reports: output, one_honest: 2 })]);
     let held = IndicatorReading::Held { value: interval(10, 10, 10), since: agreed_time(99) };
     let window =
-        MergedWindow { by_report, ..closed_window(100, Finality::Confirmed, vec![exactly(10), held]) };
+        MergedWindow { by_report, ..closed_window(100, Finality::Confirmed, vec![exact_reading(10), held]) };
     let found = Analyzer::new(&genesis).advance(&window, agreed_time(100));
     assert_eq!(found.first().map(|finding| finding.symptom), Some(Symptom::Expression));
 }
@@ -148,7 +160,7 @@ fn a_combination_of_values_that_too_few_reports_contain_is_disputed() {
 fn an_expression_is_unconfirmed_in_a_window_with_missing_readings() {
     let mut analyzer = Analyzer::new(&starvation_genesis());
     let found =
-        analyzer.advance(&closed_window(100, Finality::Confirmed, vec![exactly(21)]), agreed_time(100));
+        analyzer.advance(&closed_window(100, Finality::Confirmed, vec![exact_reading(21)]), agreed_time(100));
     assert!(found.iter().all(|finding| finding.symptom == Symptom::Unconfirmed), "{found:?}");
     assert_eq!(found.len(), 2);
 }
@@ -182,7 +194,11 @@ fn an_expression_that_refers_to_an_unknown_expression_is_unknown() {
     };
     genesis.check().expect("the genesis is valid");
     for (what, started, expected) in [("all", 1, "p1"), ("half", 2, "p0"), ("division by zero", 0, "")] {
-        let window = closed_window(100, Finality::Confirmed, vec![exactly(1), exactly(1), exactly(started)]);
+        let window = closed_window(
+            100,
+            Finality::Confirmed,
+            vec![exact_reading(1), exact_reading(1), exact_reading(started)],
+        );
         let found = Analyzer::new(&genesis).advance(&window, agreed_time(100));
         let names: String = found.iter().filter_map(|finding| finding.policy.as_deref()).collect();
         assert_eq!(names, expected, "{what}");
@@ -192,10 +208,11 @@ fn an_expression_that_refers_to_an_unknown_expression_is_unknown() {
 #[test]
 fn an_absence_that_is_being_confirmed_again_does_not_count_as_a_recovery() {
     let mut analyzer = Analyzer::new(&starvation_genesis());
-    let again = (102..108).map(|index| silent(Some(index - 1), 100_000));
-    let silences = [silent(Some(90), 10_000), IndicatorReading::Unknown].into_iter().chain(again);
+    let again = (102..108).map(|index| reading_without_samples(Some(index - 1), 100_000));
+    let silences =
+        [reading_without_samples(Some(90), 10_000), IndicatorReading::Unknown].into_iter().chain(again);
     for (index, silence) in (100..).zip(silences) {
-        let readings = vec![exactly(21), silence, exactly(1), exactly(2)];
+        let readings = vec![exact_reading(21), silence, exact_reading(1), exact_reading(2)];
         let found =
             analyzer.advance(&closed_window(index, Finality::Confirmed, readings), agreed_time(index));
         assert!(found.iter().all(|finding| finding.symptom != Symptom::Expression), "window {index}");
@@ -223,8 +240,10 @@ fn an_expression_can_refer_to_its_own_finding_for_hysteresis() {
     let mut analyzer = Analyzer::new(&genesis);
     let rows = [(10, false), (21, true), (10, true), (6, true), (5, false), (10, false)];
     for (index, (backlog, expected)) in (100..).zip(rows) {
-        let found = analyzer
-            .advance(&closed_window(index, Finality::Confirmed, vec![exactly(backlog)]), agreed_time(index));
+        let found = analyzer.advance(
+            &closed_window(index, Finality::Confirmed, vec![exact_reading(backlog)]),
+            agreed_time(index),
+        );
         assert_eq!(!found.is_empty(), expected, "{backlog} in window {index}");
     }
 }

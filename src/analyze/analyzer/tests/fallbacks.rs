@@ -35,12 +35,12 @@ fn a_missing_gauge_makes_a_policy_blind_but_a_silent_event_counter_does_not() {
         let detection = Box::new(DetectorSpec::Stall { backlog });
         Condition::Detection { detection, hold: Millis::ZERO }
     };
-    let gone = silent(Some(90), 10_000);
+    let gone = reading_without_samples(Some(90), 10_000);
     let rows = [
         ("a gauge", above(), Statistic::Last, vec![gone], true),
         ("failures", above(), Statistic::Increase, vec![gone], false),
-        ("completions", stall(), Statistic::Increase, vec![gone, exactly(0)], false),
-        ("the backlog of a stall detector", stall(), Statistic::Increase, vec![exactly(3), gone], true),
+        ("completions", stall(), Statistic::Increase, vec![gone, exact_reading(0)], false),
+        ("the backlog of a stall detector", stall(), Statistic::Increase, vec![exact_reading(3), gone], true),
     ];
     for (what, condition, statistic, readings, expected) in rows {
         let mut analyzer = Analyzer::new(&genesis_with_fallback(condition, statistic));

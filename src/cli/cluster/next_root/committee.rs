@@ -5,7 +5,7 @@ use std::fmt;
 use serde::Serialize;
 
 use quorate_documents::{
-    genesis::some_names,
+    genesis::format_truncated_names,
     root::{EpochParameters, Root, RootReplica},
 };
 use quorate_types::{CommitteeSize, Epoch, Protocol, TargetId, Utc};
@@ -70,7 +70,7 @@ impl CommitteeSummary {
         changes
     }
 
-    pub(super) fn of(root: &Root, addresses: &[String]) -> Self {
+    pub(super) fn from_root(root: &Root, addresses: &[String]) -> Self {
         let replica = |(index, replica): (usize, &RootReplica)| ReplicaListing {
             name: format!("r{index}"),
             owner: replica.owner.clone(),
@@ -159,7 +159,7 @@ pub(super) fn unseen_agents_warning(unheard: &[TargetId]) -> Option<String> {
         format!(
             "the agents of these targets are down or too old to follow a new root: {}; upgrade them \
              first",
-            some_names(unheard)
+            format_truncated_names(unheard)
         )
     })
 }

@@ -7,7 +7,7 @@ use crate::{
     Failure,
     common::{
         cluster::read_root,
-        operator::{ClusterConnection, ReplicaQueryArgs, progress},
+        operator::{ClusterConnection, ReplicaQueryArgs, progress_callback},
         runtime::run_async,
     },
     output::CliOutput,
@@ -39,7 +39,7 @@ pub(super) async fn fetch_root_and_peers(
     output: CliOutput,
 ) -> Result<(VerifiedRoot, ClusterTopology), Failure> {
     let ClusterConnection { client, root, .. } = ClusterConnection::open(arguments, output).await?;
-    let around = client.topology(&root, progress(output)).await;
+    let around = client.topology(&root, progress_callback(output)).await;
     Ok((root, around))
 }
 
@@ -50,18 +50,21 @@ async fn fetch_current(
     output: CliOutput,
 ) -> Result<CurrentEpoch, Failure> {
     let ClusterConnection { client, root, .. } = ClusterConnection::open(arguments, output).await?;
-    let around = client.topology(&root, progress(output)).await;
+    let around = client.topology(&root, progress_callback(output)).await;
     let mut rules = root.root().rules;
     if rules.is_none() {
         // Ignore errors: a cluster that has lost most of its replicas must still be able to get a new root.
-        let served = client.extended(RULES_TIMEOUT).policies(&root, |_| true, |_, _| {}).await.ok();
+        let served =
+            client.with_extended_deadline(RULES_TIMEOUT).policies(&root, |_| true, |_, _| {}).await.ok();
         let file = served.and_then(|served| PolicyFile::parse("the policies in force", &served.text).ok());
         let genesis = file.and_then(|file| file.genesis(&GenesisDefaults::default()).ok());
         rules = genesis.map(|genesis| genesis.rules.number());
     }
-    let needs_upgrade = |number| Rules::numbered(number).is_some_and(Rules::requires_upgraded_agents);
+    let needs_upgrade = |number| Rules::from_number(number).is_some_and(Rules::requires_upgraded_agents);
     let outdated = match wanted.filter(|wanted| needs_upgrade(*wanted) && !rules.is_some_and(needs_upgrade)) {
-        Some(wanted) => Some(client.extended(RULES_TIMEOUT).outdated_agents(&root, wanted).await),
+        Some(wanted) => {
+            Some(client.with_extended_deadline(RULES_TIMEOUT).outdated_agents(&root, wanted).await)
+        }
         None => None,
     };
     Ok(CurrentEpoch { root, around, rules, outdated })

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     ExitCode, Failure,
-    cluster::draft::{failure, new_draft},
+    cluster::draft::{draft_failure, new_draft},
     common::{roots::predicted_refusal, signing::format_fingerprint},
     output::CliOutput,
 };
@@ -29,7 +29,7 @@ const MAX_NAMED: usize = 10;
 pub(super) fn check_rules(requested: u32, in_force: Option<u32>) -> anyhow::Result<()> {
     let (oldest, newest) = (Rules::OLDEST.number(), Rules::NEWEST.number());
     anyhow::ensure!(
-        Rules::numbered(requested).is_some(),
+        Rules::from_number(requested).is_some(),
         "rules {requested} are unknown: this version of quorate supports rules {oldest} to {newest}"
     );
     let in_force = in_force.unwrap_or(oldest);
@@ -46,7 +46,7 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> 
         Some(draft) => draft,
         None => {
             let draft = new_draft(&root, &addresses, rules);
-            draft.write(file).map_err(failure)?;
+            draft.write(file).map_err(draft_failure)?;
             draft
         }
     };
@@ -55,25 +55,25 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> 
     let default = Draft::default_rules(rules);
     if draft.rules().is_none() && default != Draft::default_rules(root.root().rules) {
         draft.set_rules(default);
-        draft.write(file).map_err(failure)?;
+        draft.write(file).map_err(draft_failure)?;
     }
-    let next = draft.next(&root).map_err(failure)?;
+    let next = draft.next_root(&root).map_err(draft_failure)?;
     check_rules(next.rules.unwrap_or(default), rules).map_err(Failure::configuration)?;
     output.event(&RootProposal {
         unheard,
         outdated_agents: outdated,
         warnings: predicted_refusal(&root, &next)
             .into_iter()
-            .chain(unusual_threshold(root.root(), &next))
+            .chain(signature_threshold_warning(root.root(), &next))
             .collect(),
-        ..RootProposal::of(file, root.root(), &addresses, rules, &next)
+        ..RootProposal::new(file, root.root(), &addresses, rules, &next)
     })?;
     Ok(ExitCode::Done)
 }
 
 /// Returns a warning if the next root changes the number of owners but does not require the default number of
 /// owner signatures for that many owners.
-fn unusual_threshold(before: &Root, next: &Root) -> Option<String> {
+fn signature_threshold_warning(before: &Root, next: &Root) -> Option<String> {
     let (owners, needed) = (next.owners.len(), next.owner_threshold);
     let usual = Draft::default_threshold(owners);
     (owners != before.owners.len() && needed != usual).then(|| {
@@ -116,7 +116,7 @@ struct RootProposal {
 }
 
 impl RootProposal {
-    fn of(file: &Path, before: &Root, known: &[String], rules_in_force: Option<u32>, next: &Root) -> Self {
+    fn new(file: &Path, before: &Root, known: &[String], rules_in_force: Option<u32>, next: &Root) -> Self {
         let fingerprint = format_fingerprint(&Digest::of(&next.to_bytes()).to_string());
         // A first root contains no addresses. If no replica has reported an address either, use the one in
         // the draft.
@@ -126,18 +126,19 @@ impl RootProposal {
             old.address.clone().or(known).or_else(drafted).unwrap_or_default()
         };
         let addresses: Vec<String> = before.replicas.iter().enumerate().map(address).collect();
-        let (before, after) = (CommitteeSummary::of(before, &addresses), CommitteeSummary::of(next, &[]));
-        let mut changes = changes(&before, &after);
+        let (before, after) =
+            (CommitteeSummary::from_root(before, &addresses), CommitteeSummary::from_root(next, &[]));
+        let mut changes = describe_changes(&before, &after);
         if let Some((old, new)) = rules_in_force.zip(next.rules).filter(|(old, new)| old != new) {
             changes.insert(0, format!("rules: {old} -> {new}"));
         }
         let newest = Rules::NEWEST.number();
         let newer_rules = (!next.standby && next.rules < Some(newest)).then_some(newest);
-        changes.extend(
-            next.standby
-                .then(|| "standby root: takes effect only when the cluster-wide threat level recommends its \
-                     consensus protocol".to_owned()),
-        );
+        changes.extend(next.standby.then(|| {
+            "standby root: takes effect only when the cluster-wide threat level recommends its \
+                     consensus protocol"
+                .to_owned()
+        }));
         let begins_at = next.recovery.map(|recovery| recovery.height);
         let (file, unheard) = (file.display().to_string(), Vec::new());
         Self {
@@ -156,7 +157,7 @@ impl RootProposal {
     }
 }
 
-fn changes(before: &CommitteeSummary, after: &CommitteeSummary) -> Vec<String> {
+fn describe_changes(before: &CommitteeSummary, after: &CommitteeSummary) -> Vec<String> {
     let mut changes = before.replica_changes(after);
     let mut compare = |what: &str, before: BTreeSet<String>, after: BTreeSet<String>| {
         changes.extend(before.difference(&after).map(|gone| format!("- {what}{gone}")));
@@ -247,7 +248,7 @@ impl fmt::Display for RootProposal {
             writeln!(f, "{line}")?;
         }
         if let Some(outdated) = outdated_agents {
-            write_outdated(f, outdated, rules)?;
+            write_outdated_agent_warnings(f, outdated, rules)?;
         }
         if rules_in_force.is_none() {
             writeln!(
@@ -267,7 +268,11 @@ impl fmt::Display for RootProposal {
 }
 
 /// Writes warnings about outdated agents, which would make `quorate cluster submit` refuse the root.
-fn write_outdated(f: &mut fmt::Formatter<'_>, outdated: &OutdatedAgents, rules: u32) -> fmt::Result {
+fn write_outdated_agent_warnings(
+    f: &mut fmt::Formatter<'_>,
+    outdated: &OutdatedAgents,
+    rules: u32,
+) -> fmt::Result {
     let OutdatedAgents { targets, count, unnamed, complete } = outdated;
     let mut names: Vec<String> = targets.iter().take(MAX_NAMED).map(ToString::to_string).collect();
     if let more @ 1.. = count.saturating_sub(names.len()) {
@@ -315,7 +320,7 @@ mod tests {
     fn a_proposal_lists_a_change_of_rules_and_offers_newer_ones() {
         let text = |in_force: Option<u32>, rules: u32| {
             let next = Root { rules: Some(rules), ..next_root() };
-            RootProposal::of(Path::new("next.toml"), &root(), &[], in_force, &next).to_string()
+            RootProposal::new(Path::new("next.toml"), &root(), &[], in_force, &next).to_string()
         };
         let (kept, moved) = (text(Some(2), 2), text(Some(2), 3));
         assert!(kept.contains("propose next.toml --rules 3") && !kept.contains("  rules: "), "{kept}");
@@ -327,7 +332,7 @@ mod tests {
     fn a_proposal_names_the_agents_that_are_too_old_for_its_rules() {
         let text = |outdated| {
             let next = Root { rules: Some(3), ..next_root() };
-            let proposal = RootProposal::of(Path::new("next.toml"), &root(), &[], Some(2), &next);
+            let proposal = RootProposal::new(Path::new("next.toml"), &root(), &[], Some(2), &next);
             RootProposal { outdated_agents: Some(outdated), ..proposal }.to_string()
         };
         let none = OutdatedAgents { complete: true, ..OutdatedAgents::default() };

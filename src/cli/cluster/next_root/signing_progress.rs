@@ -20,7 +20,7 @@ pub(super) struct RootSigningProgress {
 }
 
 impl RootSigningProgress {
-    pub(super) fn of(file: &Path, before: &VerifiedRoot, next: &Root, envelope: &Envelope) -> Self {
+    pub(super) fn new(file: &Path, before: &VerifiedRoot, next: &Root, envelope: &Envelope) -> Self {
         let signed = |root: &Root| -> Vec<String> {
             let owners = root.owners.iter().filter(|owner| {
                 PublicKey::from_bytes(owner.ed25519.as_bytes())

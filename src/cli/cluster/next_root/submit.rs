@@ -8,7 +8,7 @@ use crate::{
     ExitCode, Failure,
     common::{
         cluster::read_envelope,
-        operator::{self, ClusterConnection, ReplicaQueryArgs, progress},
+        operator::{self, ClusterConnection, ReplicaQueryArgs, progress_callback},
     },
     output::CliOutput,
 };
@@ -34,9 +34,9 @@ pub(super) async fn submit(
     {
         root.clone()
     } else {
-        VerifiedRoot::following(root.as_predecessor(), &bytes).map_err(|error| {
+        VerifiedRoot::verify_successor(root.as_predecessor(), &bytes).map_err(|error| {
             Failure::refused(anyhow::anyhow!("{}: {error}", file.display()))
-                .next("run `quorate cluster propose` to see the current epoch and who must sign")
+                .with_hint("run `quorate cluster propose` to see the current epoch and who must sign")
         })?
     };
     let mut refusals = RefusalBuffer::new(output);
@@ -48,9 +48,9 @@ pub(super) async fn submit(
     let served_by = served_by.map_err(|error| {
         let may_have_split =
             next.root().recovery.is_some() && matches!(error, OperatorClientError::NotCommitted { .. });
-        let failure = operator::failure(error);
+        let failure = operator::operator_client_failure(error);
         if may_have_split {
-            failure.next(
+            failure.with_hint(
                 "run `quorate status`: the replicas that closed the epoch may have adopted this root \
                  without the others (docs/recovery.md)",
             )
@@ -78,10 +78,15 @@ async fn submit_standby_root(
     let root = serde_json::from_slice::<Root>(envelope.unverified_body()).map_err(Failure::refused)?;
     let standby = StandbyRootSummary { epoch: root.epoch, protocol: root.protocol, digest };
     let mut refusals = RefusalBuffer::new(output);
-    replicas.client.submit_standby(envelope, refusals.collect()).await.map_err(operator::failure)?;
+    replicas
+        .client
+        .submit_standby(envelope, refusals.collect())
+        .await
+        .map_err(operator::operator_client_failure)?;
     refusals.print();
-    let (overview, _) =
-        replicas.conduct(|it| it.standby.contains(&standby) || it.epoch >= standby.epoch).await?;
+    let (overview, _) = replicas
+        .await_conduct_overview(|it| it.standby.contains(&standby) || it.epoch >= standby.epoch)
+        .await?;
     output.event(&StandbyEvent { standby, has_begun: overview.epoch >= standby.epoch })?;
     Ok(ExitCode::Done)
 }
@@ -100,7 +105,7 @@ impl RefusalBuffer {
 
     /// Returns a progress callback that buffers refusals and prints all other responses.
     fn collect(&mut self) -> impl FnMut(&str, &SubmitResponse) {
-        let mut print = progress(self.output);
+        let mut print = progress_callback(self.output);
         move |replica, response| match response {
             SubmitResponse::Refused(_) => self.held.push((replica.to_owned(), response.clone())),
             SubmitResponse::Taken | SubmitResponse::Unanswered(_) => print(replica, response),
@@ -108,7 +113,7 @@ impl RefusalBuffer {
     }
 
     fn print(self) {
-        let mut print = progress(self.output);
+        let mut print = progress_callback(self.output);
         self.held.iter().for_each(|(replica, response)| print(replica, response));
     }
 }

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use super::{ClusterConnection, OperatorSession, failure, progress};
+use super::{ClusterConnection, OperatorSession, operator_client_failure, progress_callback};
 use crate::{Failure, output::CliOutput};
 use quorate_api::client::{CommittedRequest, SubmitResponse};
 use quorate_knowledge::{
@@ -49,7 +49,7 @@ impl OperatorSession {
         let (mut backoff, mut refused_counter) = (FIRST_BACKOFF, 0);
         loop {
             let (signed, envelope) = self.sign(request.clone(), refused_counter).await?;
-            let (digest, mut print) = (Digest::of(&signed.to_bytes()), progress(self.output));
+            let (digest, mut print) = (Digest::of(&signed.to_bytes()), progress_callback(self.output));
             let print_unless_retried = |replica: &str, response: &SubmitResponse| {
                 if !(may_retry && response.is_old_counter()) {
                     print(replica, response);
@@ -57,7 +57,7 @@ impl OperatorSession {
             };
             match client.deliver(&envelope, digest, root, print_unless_retried).await {
                 Err(error) if may_retry && error.is_old_counter() && client.time_left() > backoff => {}
-                delivered => return Ok((signed, delivered.map_err(failure)?)),
+                delivered => return Ok((signed, delivered.map_err(operator_client_failure)?)),
             }
             // A closed output must not cancel a stop.
             let _ = self.output.human_line(
@@ -79,9 +79,9 @@ impl OperatorSession {
         let ClusterConnection { client, root, .. } = &self.replicas;
         let committee = root.committee();
         let (newest, agreed) = client
-            .counter_and_time(self.key.public().id(), root, progress(self.output))
+            .counter_and_time(self.key.public().id(), root, progress_callback(self.output))
             .await
-            .map_err(failure)?;
+            .map_err(operator_client_failure)?;
         let now = request_time(agreed, wall_clock(), self.output)?;
         let lifetime = match &request {
             OperatorAction::Conduct { motion: Motion::Drill { .. } | Motion::EndDrill {} } => {
@@ -114,7 +114,9 @@ impl OperatorSession {
             let error = anyhow::anyhow!(
                 "the request has {bytes} bytes, but replicas accept at most {MAX_TARGET_CHANGE_BYTES}"
             );
-            return Err(Failure::refused(error).next("change some of the targets first, and then the rest"));
+            return Err(
+                Failure::refused(error).with_hint("change some of the targets first, and then the rest")
+            );
         }
         Ok((signed, envelope))
     }
@@ -221,7 +223,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stop_that_another_request_overtook_is_signed_again_with_a_higher_counter() {
+    async fn a_stop_refused_for_a_stale_counter_is_signed_again_with_a_higher_counter() {
         let (result, counters) =
             commit_stop_with_refusals(&OperatorRefusal::OldCounter { got: 1, last: 2 }, None).await;
         assert_eq!((result, counters.len()), (Ok(()), 3));

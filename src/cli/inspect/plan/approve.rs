@@ -49,9 +49,9 @@ pub(super) async fn run(
     let (named, others): (Vec<AwaitingPlan>, Vec<AwaitingPlan>) =
         awaiting.into_iter().partition(|awaiting| name.matches_plan(awaiting.seq, awaiting.plan));
     let [awaiting] = named.as_slice() else { return Err(no_unique_match_error(&name, &named, &others)) };
-    let plan = session.plan(awaiting).await?;
+    let plan = session.fetch_pending_plan(awaiting).await?;
     let operators = session.replicas.root.operators();
-    output.event(&PendingPlanEvent::of(plan.document(), awaiting, session.operator(), operators))?;
+    output.event(&PendingPlanEvent::new(plan.document(), awaiting, session.operator(), operators))?;
     let (target, plan) = (awaiting.target.clone(), awaiting.plan);
     session
         .submit_and_report(match word {
@@ -69,10 +69,10 @@ fn no_unique_match_error(name: &PlanName, named: &[AwaitingPlan], others: &[Awai
     };
     if !named.is_empty() {
         let error = anyhow::anyhow!("{} plans {name} are waiting for approval: {}", named.len(), list(named));
-        return Failure::refused(error).next("select one by its digest");
+        return Failure::refused(error).with_hint("select one by its digest");
     }
     let error = anyhow::anyhow!("no plan {name} is waiting for approval");
-    Failure::refused(error).next(if others.is_empty() {
+    Failure::refused(error).with_hint(if others.is_empty() {
         "no plans are pending; `quorate plan list` lists the plans with their targets' modes".to_owned()
     } else {
         format!("pending plans: {}", list(others))
@@ -91,7 +91,7 @@ struct PendingPlanEvent<'a> {
 }
 
 impl<'a> PendingPlanEvent<'a> {
-    fn of(
+    fn new(
         plan: &'a Plan,
         awaiting: &'a AwaitingPlan,
         me: Option<&Operator>,
@@ -121,9 +121,13 @@ impl fmt::Display for PendingPlanEvent<'_> {
         writeln!(f, "  rollback   {}", plan.rollback)?;
         writeln!(f, "  issued     {}, expires {}", Utc(plan.issued_at), Utc(plan.expires_at))?;
         write!(f, "  approvals  {}", ApprovalProgress(awaits))?;
-        if awaits.missing() > 1 {
+        if awaits.missing_count() > 1 {
             let others: Vec<&str> = others.iter().copied().collect();
-            write!(f, "; after your approval, operators of these owners can also approve: {}", others.join(", "))?;
+            write!(
+                f,
+                "; after your approval, operators of these owners can also approve: {}",
+                others.join(", ")
+            )?;
         }
         Ok(())
     }

@@ -39,7 +39,7 @@ pub(super) fn run(
 ) -> Result<ExitCode, Failure> {
     let (snapshot, findings) = (gathered.bundle.snapshot(), gathered.bundle.findings());
     let planned = gathered.bundle.replay();
-    output.event(&CycleExplanation::of(&snapshot, findings, gathered.bundle.digest()))?;
+    output.event(&CycleExplanation::new(&snapshot, findings, gathered.bundle.digest()))?;
     let (policies, certified) = (&snapshot.genesis.policies, gathered.certified.as_deref());
     let indices: BTreeMap<Digest, usize> = policies.iter().map(Digest::of_value).zip(0..).collect();
     let advised = planned.advice.values().map(|advice| ("advice", advice.plan()));
@@ -56,18 +56,18 @@ pub(super) fn run(
         .iter()
         .for_each(|finding| found.entry(finding.policy.as_deref()).or_default().push(finding.clone()));
     for (index, policy) in policies.iter().enumerate().filter(|(index, _)| !hidden.contains(index)) {
-        let names: BTreeSet<&str> = policy.relies_on().chain([policy.name.as_str()]).collect();
+        let names: BTreeSet<&str> = policy.policy_dependencies().chain([policy.name.as_str()]).collect();
         let findings: Vec<Finding> =
             names.into_iter().filter_map(|name| found.get(&Some(name))).flatten().cloned().collect();
         let decision = &planned.report.policies[index].decision;
-        output.event(&PolicyExplanation::of(index, policy, decision, &snapshot, &findings))?;
+        output.event(&PolicyExplanation::new(index, policy, decision, &snapshot, &findings))?;
     }
     counted.iter().try_for_each(|instances| output.event(instances))?;
     let (facts, mut passed_over) =
-        (CheckContext::of(&snapshot, findings), overridden_policies(&planned.report));
+        (CheckContext::from_snapshot(&snapshot, findings), overridden_policies(&planned.report));
     for (event, plan) in plans.filter(|(_, plan)| !hidden.contains(&indices[&plan.policy])) {
         let over = passed_over.remove(&policies[indices[&plan.policy]].name).unwrap_or_default();
-        output.event(&PlanExplanation::of(event, plan, (&snapshot, &facts), over, certified))?;
+        output.event(&PlanExplanation::new(event, plan, (&snapshot, &facts), over, certified))?;
     }
     Ok(ExitCode::Done)
 }
@@ -95,7 +95,7 @@ struct CycleExplanation {
 }
 
 impl CycleExplanation {
-    fn of(snapshot: &Snapshot<'_>, findings: &[Finding], evidence: Digest) -> Self {
+    fn new(snapshot: &Snapshot<'_>, findings: &[Finding], evidence: Digest) -> Self {
         let of_kind = |partial: bool| {
             let is_partial = |missed: &MissedSamples| *missed == MissedSamples::Anything;
             let of_kind = snapshot.reporters.iter().filter(move |(_, missed)| is_partial(missed) == partial);
@@ -162,7 +162,7 @@ struct PolicyExplanation {
 }
 
 impl PolicyExplanation {
-    fn of(
+    fn new(
         index: usize,
         policy: &Policy,
         decision: &PolicyDecision,
@@ -223,7 +223,7 @@ struct PlanExplanation {
 }
 
 impl PlanExplanation {
-    fn of(
+    fn new(
         event: &'static str,
         plan: &Plan,
         (snapshot, facts): (&Snapshot<'_>, &CheckContext<'_>),
@@ -308,7 +308,7 @@ fn describe_inputs(policy: &Policy, say: impl Fn(usize, &Indicator) -> String) -
             return say(0, &policy.indicator);
         }
     };
-    let further = policy.condition.further_indicators();
+    let further = policy.condition.additional_indicators();
     let indicators = std::iter::once(&policy.indicator).chain(further).enumerate();
     let named = names.into_iter().zip(indicators);
     let output: Vec<String> =
@@ -330,10 +330,10 @@ fn describe_expression_parts(
     let found = |policy: &str| {
         let is_its =
             |finding: &&Finding| finding.window == window && finding.policy.as_deref() == Some(policy);
-        Truth::of_finding(findings.iter().find(is_its))
+        Truth::from_finding(findings.iter().find(is_its))
     };
-    let names = expression.texts(|input| expression.names()[input].clone());
-    let numbers = expression.texts(|input| {
+    let names = expression.format_subexpressions(|input| expression.names()[input].clone());
+    let numbers = expression.format_subexpressions(|input| {
         ranges.get(input).copied().flatten().map_or_else(|| "?".to_owned(), |range| range.to_string())
     });
     let values = expression.evaluate(&ranges, found);
@@ -447,7 +447,8 @@ fn describe_condition(condition: &Condition) -> String {
 fn describe_detector(detection: &DetectorSpec) -> String {
     match detection {
         DetectorSpec::Novelty | DetectorSpec::Tuned { unusual: TunableDetector::Novelty, .. } => {
-            "unlike every earlier value, on its own or combined with the mean of the last 300 values".to_owned()
+            "unlike every earlier value, on its own or combined with the mean of the last 300 values"
+                .to_owned()
         }
         // Rules 1 and 2 compute the expected value with different methods.
         DetectorSpec::Holt | DetectorSpec::Range => "far from the expected value".to_owned(),
@@ -612,7 +613,7 @@ when = { absent = 1.5 }
         let explained = |snapshot: &Snapshot<'_>| {
             let planned = plan(snapshot, &[]);
             let decision = &planned.report.policies[0].decision;
-            PolicyExplanation::of(0, &genesis.policies[0], decision, snapshot, &[]).to_string()
+            PolicyExplanation::new(0, &genesis.policies[0], decision, snapshot, &[]).to_string()
         };
         let expected = "policy starved: quiet: no symptom
   reads      backlog = newest value of waiting, summed over all series; done = increase of finished, summed over all series; started = increase of begun, summed over all series

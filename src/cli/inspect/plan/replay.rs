@@ -23,7 +23,7 @@ pub(super) fn run(gathered: &LoadedBundle, output: CliOutput) -> Result<ExitCode
     let plans = planned.plans.iter().chain(advised).map(|plan| (plan, plan.to_bytes()));
     let chosen: Vec<(&Plan, Vec<u8>)> = match (&gathered.certified, &gathered.name) {
         (Some(certified), _) => {
-            let certified = read(certified)?;
+            let certified = parse_plan(certified)?;
             // One target may have both a plan and advice from policies in shadow mode.
             let is_same = |plan: &Plan| (&plan.target, plan.policy) == (&certified.target, certified.policy);
             plans.filter(|(plan, _)| is_same(plan)).collect()
@@ -47,12 +47,12 @@ pub(super) fn run(gathered: &LoadedBundle, output: CliOutput) -> Result<ExitCode
     }
     let is_compared = gathered.certified.is_some();
     for (plan, body) in &chosen {
-        output.event(&ReplayedPlan::of(plan, body, is_compared))?;
+        output.event(&ReplayedPlan::from_plan(plan, body, is_compared))?;
     }
     Ok(ExitCode::Done)
 }
 
-fn read(body: &[u8]) -> Result<Plan, Failure> {
+fn parse_plan(body: &[u8]) -> Result<Plan, Failure> {
     from_strict_json(body).map_err(|error| Failure::refused(anyhow::anyhow!("not a plan: {error}")))
 }
 
@@ -72,8 +72,9 @@ fn compare(replayed: &[u8], certified: &[u8]) -> Result<(), Failure> {
         }
         None => "the plan's bytes are not the canonical encoding".to_owned(),
     };
-    Err(Failure::refused(anyhow::anyhow!(reported))
-        .next("check the plan's `evidence` field first: a plan can be replayed only from its own bundle"))
+    Err(Failure::refused(anyhow::anyhow!(reported)).with_hint(
+        "check the plan's `evidence` field first: a plan can be replayed only from its own bundle",
+    ))
 }
 
 /// A plan recomputed from an evidence bundle.
@@ -93,7 +94,7 @@ struct ReplayedPlan {
 }
 
 impl ReplayedPlan {
-    fn of(plan: &Plan, body: &[u8], compared: bool) -> Self {
+    fn from_plan(plan: &Plan, body: &[u8], compared: bool) -> Self {
         Self {
             target: plan.target.clone(),
             seq: plan.seq,

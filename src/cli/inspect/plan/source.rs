@@ -146,7 +146,7 @@ pub(super) async fn fetch(source: &BundleSource) -> Result<LoadedBundle, Failure
             "no plan selected: pass a digest prefix, a cycle number or --bundle FILE"
         ))
     })?;
-    let replica = source.reach.replica(&source.replica)?;
+    let replica = source.reach.replica_client(&source.replica)?;
     let url = replica.url();
     let (plans, advice) = (plans::fetch_recent_plans(&replica).await?, replica.advice().await?);
     let mut meant = Vec::new();
@@ -165,18 +165,18 @@ pub(super) async fn fetch(source: &BundleSource) -> Result<LoadedBundle, Failure
         [one, rest @ ..] if rest.iter().all(|(plan, _)| plan.evidence == one.0.evidence) => one,
         [] => {
             return Err(Failure::failed(anyhow::anyhow!("{url} serves no plan {name}"))
-                .next("run `quorate plan list` to see the available plans"));
+                .with_hint("run `quorate plan list` to see the available plans"));
         }
         [..] => {
             return Err(Failure::failed(anyhow::anyhow!("{url} serves {} plans {name}", meant.len()))
-                .next("give more digits of the digest"));
+                .with_hint("give more digits of the digest"));
         }
     };
     let bytes = replica.bundle(plan.evidence).await?;
     if Digest::of(&bytes) != plan.evidence {
         let reported =
             anyhow::anyhow!("{url} returned an evidence bundle that does not match the digest in the plan");
-        return Err(Failure::refused(reported).next("query another replica, and investigate this one"));
+        return Err(Failure::refused(reported).with_hint("query another replica, and investigate this one"));
     }
     let bundle = EvidenceBundle::from_bytes(&bytes).map_err(Failure::refused)?;
     let certified = (meant.len() == 1).then(|| body.clone());

@@ -39,7 +39,9 @@ pub(super) async fn fetch_all_statuses(
         asked.spawn(async move { (nth, replica.status().await.map_err(|error| with_causes(&error))) });
         lines.push(ReplicaStatusResult {
             url: url.clone(),
-            response: Err("timed out: still no response, although other replicas responded long ago".to_owned()),
+            response: Err(
+                "timed out: still no response, although other replicas responded long ago".to_owned()
+            ),
         });
     }
     let (began, mut deadline) = (Instant::now(), None);

@@ -30,7 +30,7 @@ pub(super) struct StatusTable<'a>(pub(super) &'a [ReplicaStatusResult]);
 const HEADING: [&str; 10] =
     ["REPLICA", "READY", "VIEW", "HEIGHT", "AGREED TIME", "CYCLE", "LAG", "PEERS", "STORE", "HEAD"];
 
-fn row(status: &StatusSnapshot) -> [String; 10] {
+fn replica_row(status: &StatusSnapshot) -> [String; 10] {
     let connected = status.peers.iter().filter(|peer| peer.connected).count();
     let store = match (status.store.state, status.store.lag_heights) {
         (state @ StoreState::Trouble(_), lag) => format!("{}, {lag} behind", state.as_str()),
@@ -56,7 +56,8 @@ fn row(status: &StatusSnapshot) -> [String; 10] {
 
 impl fmt::Display for StatusTable<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let rows: Vec<_> = self.0.iter().filter_map(|line| line.response.as_ref().ok()).map(row).collect();
+        let rows: Vec<_> =
+            self.0.iter().filter_map(|line| line.response.as_ref().ok()).map(replica_row).collect();
         if !rows.is_empty() {
             let (word, without) = overall_health(self.0);
             let mut without = Vec::from_iter(without);
@@ -85,8 +86,8 @@ impl fmt::Display for StatusTable<'_> {
         write_blocked_policies(f, self.0)?;
         write_sources(f, self.0)?;
         write_truncated(f, "lines about agents", |f| write_agents(f, self.0))?;
-        write_truncated(f, "records", |f| write_records(f, self.0))?;
-        write_refused(f, self.0)?;
+        write_truncated(f, "records", |f| write_plan_outcomes(f, self.0))?;
+        write_refused_documents(f, self.0)?;
         write_summary(f, self.0)
     }
 }
@@ -224,7 +225,7 @@ fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
             facts.extend(conduct.reach.problems());
             let answered = conduct.replicas.iter().filter(|it| !it.responses.is_empty());
             facts.extend(answered.map(|it| {
-                format!("replica {}: {}", it.replica, it.responses_in_words(conduct.settings.respond))
+                format!("replica {}: {}", it.replica, it.format_responses(conduct.settings.respond))
             }));
             let drill = conduct.drill.as_ref().filter(|record| record.end.is_none());
             facts.extend(drill.map(|record| format!("a drill is running: {}", record.drill)));
@@ -263,7 +264,7 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
         targets.drain(MAX_LISTED..).for_each(|((.., mode), _)| *unlisted.entry(mode).or_default() += 1);
     }
     for ((name, seq, _), (target, replicas)) in targets {
-        let (only, mode) = (only_suffix(&replicas, lines), mode_of(target));
+        let (only, mode) = (only_suffix(&replicas, lines), describe_target_mode(target));
         if seq == 0 {
             writeln!(f, "target {name}: {mode}, no plan yet{only}")?;
             continue;
@@ -307,7 +308,7 @@ fn write_policies(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
 /// Writes each policy that cannot act or has imprecise input, with the reason, according to the most
 /// up-to-date replica.
 fn write_blocked_policies(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
-    let Some(newest) = newest(lines) else { return Ok(()) };
+    let Some(newest) = most_up_to_date_status(lines) else { return Ok(()) };
     for BlockedPolicyStatus { policy, detail, by } in newest.hindered.iter().take(MAX_LISTED) {
         // Such a policy can still fire.
         let state = if by == BlockedPolicyStatus::INSIDE_BUCKET { "imprecise" } else { "idle" };
@@ -332,7 +333,7 @@ fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
         for above in reported.sources.iter().filter_map(SourceStatus::quota_loss) {
             writeln!(f, "{}: {above}", reported.replica)?;
         }
-        for refused in reported.sources.iter().filter_map(SourceStatus::mostly_refused) {
+        for refused in reported.sources.iter().filter_map(SourceStatus::rejected_points_warning) {
             writeln!(f, "{}: {refused}", reported.replica)?;
         }
         for stopped in reported.sources.iter().filter_map(SourceStatus::unknown_silence_message) {
@@ -357,12 +358,12 @@ fn only_suffix(replicas: &[&str], lines: &[ReplicaStatusResult]) -> String {
 
 /// Returns the status with the highest cycle number. All up-to-date replicas report the same policies and
 /// targets.
-fn newest(lines: &[ReplicaStatusResult]) -> Option<&StatusSnapshot> {
+fn most_up_to_date_status(lines: &[ReplicaStatusResult]) -> Option<&StatusSnapshot> {
     lines.iter().filter_map(|line| line.response.as_ref().ok()).max_by_key(|status| status.cycle)
 }
 
 /// Describes a target's mode and the operators who stopped it.
-fn mode_of(target: &TargetStatus) -> String {
+fn describe_target_mode(target: &TargetStatus) -> String {
     let mode = mode_name(target.mode);
     let stop = |stop: &StopStatus| match stop.since_ms {
         Some(since) => format!("{} since {}", stop.operator, Utc(since)),
@@ -380,7 +381,7 @@ fn mode_of(target: &TargetStatus) -> String {
 /// Writes the targets whose agents are silent, failing or contradicted by telemetry, according to the most
 /// up-to-date replica.
 fn write_agents(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
-    let Some(newest) = newest(lines) else { return Ok(()) };
+    let Some(newest) = most_up_to_date_status(lines) else { return Ok(()) };
     let mut targets = newest.targets.iter().filter(|it| {
         let times =
             [it.unreadable_since_ms, it.agent_silent_since_ms, it.backoff_until_ms, it.contradicted_since_ms];
@@ -430,8 +431,8 @@ fn write_agents(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fm
 
 /// Writes the evaluated outcomes of applied plans and of shadow-mode plans, according to the most up-to-date
 /// replica.
-fn write_records(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
-    let Some(newest) = newest(lines) else { return Ok(()) };
+fn write_plan_outcomes(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
+    let Some(newest) = most_up_to_date_status(lines) else { return Ok(()) };
     for target in &newest.targets {
         let judged =
             target.records.iter().filter(|record| record.better + record.worse + record.inconclusive > 0);
@@ -447,14 +448,17 @@ fn write_records(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
             if let Some(PendingAdviceStatus { seq, from, to, .. }) = standing {
                 write!(f, "{from} -> {to} since cycle {seq}; ")?;
             }
-            writeln!(f, "not applied: {regretted} regretted (the symptom persisted), {needless} needless (it ended \
-                 by itself), {unknown} unknown")?;
+            writeln!(
+                f,
+                "not applied: {regretted} regretted (the symptom persisted), {needless} needless (it ended \
+                 by itself), {unknown} unknown"
+            )?;
         }
     }
     Ok(())
 }
 
-fn write_refused(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
+fn write_refused_documents(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     for status in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
         for RefusedStatus { document, stage, reason, count } in &status.refused {
             let (document, plural) = (document.replace('_', " "), if *count == 1 { "" } else { "s" });

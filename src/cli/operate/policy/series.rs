@@ -19,7 +19,7 @@ use quorate_config::{
     coverage::{CoverageReport, TemplateCoverage},
 };
 use quorate_documents::{
-    genesis::{Genesis, some_names},
+    genesis::{Genesis, format_truncated_names},
     observation::SeriesKey,
     policy::{Condition, DetectorSpec, Indicator, Policy, Selector},
     rules::Rules,
@@ -59,7 +59,7 @@ pub(super) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
         in_force = served;
         // If the replica runs a rules version that this binary does not support, use the newest supported
         // one.
-        let rules = Rules::numbered(list.rules).unwrap_or(Rules::NEWEST);
+        let rules = Rules::from_number(list.rules).unwrap_or(Rules::NEWEST);
         let posted: Vec<ReportedSeries> = list.series.into_iter().map(ReportedSeries::from).collect();
         let known = ReportedSeriesIndex::new(rules, &posted);
         warnings.extend(Genesis { rules, ..genesis.clone() }.check().err().map(|error| error.to_string()));
@@ -72,13 +72,14 @@ pub(super) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
                     .find_map(|instance| bucket_warning(&policy.name, instance, rules, &list.histograms)),
             );
             if policy.for_each.is_some() {
-                instances.extend(policies.iter().map(|instance| InstanceMatches::of(instance, &known)));
+                instances
+                    .extend(policies.iter().map(|instance| InstanceMatches::from_policy(instance, &known)));
             }
         }
         warnings.extend(unmatched_seen_warnings(&file, &known));
         series = Some(posted.len());
     }
-    let coverage = CoverageReport::of(genesis, in_force.as_ref());
+    let coverage = CoverageReport::from_genesis(genesis, in_force.as_ref());
     output.event(&PolicyCheckReport {
         file: arguments.file.display().to_string(),
         policies: genesis.declarations().count(),
@@ -99,7 +100,7 @@ async fn fetch(
     warnings: &mut Vec<String>,
 ) -> Result<Option<(Option<Genesis>, SeriesList)>, Failure> {
     let from = async |replica: &str| {
-        let client = arguments.reach.replica(replica)?;
+        let client = arguments.reach.replica_client(replica)?;
         let in_force = if needs_policies { Some(served_genesis(&client.policies().await?)?) } else { None };
         Ok::<_, Failure>(Some((in_force, client.series().await?)))
     };
@@ -131,13 +132,17 @@ pub(super) fn served_genesis(served: &ServedPolicies) -> Result<Genesis, Failure
 /// Returns the warnings for a policy or for the instances of a template. A problem that affects many
 /// instances is reported once.
 fn policy_warnings(name: &str, policies: &[Policy], known: &ReportedSeriesIndex<'_>) -> Vec<String> {
-    let blind: Vec<&Policy> = policies.iter().filter(|policy| known.lacks(policy.selectors())).collect();
+    let blind: Vec<&Policy> =
+        policies.iter().filter(|policy| known.has_unmatched_selector(policy.selectors())).collect();
     let mut doubts = Vec::new();
     if let Some(first) = blind.first() {
         let what = match (blind.len(), policies.len()) {
             (1, _) => format!("policy {}", first.name),
             (count, all) => {
-                format!("in {count} of the {all} instances of policy {name}, such as {}, a selector", first.name)
+                format!(
+                    "in {count} of the {all} instances of policy {name}, such as {}, a selector",
+                    first.name
+                )
             }
         };
         doubts.extend(unmatched_selector_warnings(&what, first.selectors(), known));
@@ -165,19 +170,19 @@ fn bucket_warning(
     let why = histograms
         .iter()
         .filter(is_read)
-        .find_map(|it| quorate_monitor::undecidable(policy, rules, &it.bounds))?;
+        .find_map(|it| quorate_monitor::explain_undecidable_threshold(policy, rules, &it.bounds))?;
     Some(format!("policy {name}: {why}"))
 }
 
 /// Returns warnings for targets whose `seen` selector matches no series. Only the first few include a reason,
 /// because finding it scans all series.
 fn unmatched_seen_warnings(file: &PolicyFile, known: &ReportedSeriesIndex<'_>) -> Vec<String> {
-    let mut targets = file.seen().filter(|(_, selectors)| known.lacks(*selectors));
+    let mut targets = file.seen_selectors().filter(|(_, selectors)| known.has_unmatched_selector(*selectors));
     let mut reported = Vec::new();
     for (target, selectors) in targets.by_ref().take(MAX_REASONS_LISTED) {
         reported.extend(unmatched_selector_warnings(&format!("`seen` of target {target}"), selectors, known));
     }
-    let more = some_names(targets.map(|(target, _)| target));
+    let more = format_truncated_names(targets.map(|(target, _)| target));
     reported.extend((!more.is_empty()).then(|| format!("`seen` also selects nothing for {more}")));
     reported
 }
@@ -193,9 +198,9 @@ struct InstanceMatches {
 }
 
 impl InstanceMatches {
-    fn of(policy: &Policy, known: &ReportedSeriesIndex<'_>) -> Self {
+    fn from_policy(policy: &Policy, known: &ReportedSeriesIndex<'_>) -> Self {
         let selectors = BTreeSet::from_iter(policy.selectors());
-        let mut found = selectors.into_iter().flat_map(|selector| known.selected(selector));
+        let mut found = selectors.into_iter().flat_map(|selector| known.matching_series(selector));
         let text = |ReportedSeries { key, .. }: &ReportedSeries| {
             let attributes: BTreeMap<_, _> = key.resource.iter().chain(key.attributes.iter()).collect();
             let attributes: Vec<String> = attributes
@@ -234,12 +239,12 @@ impl<'a> ReportedSeriesIndex<'a> {
         Self { series, lookup: SeriesLookup::new(rules, series.iter().map(|posted| (&posted.key, posted))) }
     }
 
-    fn selected(&self, selector: &Selector) -> impl Iterator<Item = &'a ReportedSeries> {
-        self.lookup.selected(selector)
+    fn matching_series(&self, selector: &Selector) -> impl Iterator<Item = &'a ReportedSeries> {
+        self.lookup.matching_values(selector)
     }
 
-    fn lacks<'s>(&self, selectors: impl IntoIterator<Item = &'s Selector>) -> bool {
-        selectors.into_iter().any(|selector| self.selected(selector).next().is_none())
+    fn has_unmatched_selector<'s>(&self, selectors: impl IntoIterator<Item = &'s Selector>) -> bool {
+        selectors.into_iter().any(|selector| self.matching_series(selector).next().is_none())
     }
 }
 
@@ -249,7 +254,7 @@ fn unmatched_selector_warnings<'a>(
     selectors: impl IntoIterator<Item = &'a Selector>,
     known: &ReportedSeriesIndex<'_>,
 ) -> impl Iterator<Item = String> {
-    let missing = selectors.into_iter().filter(|selector| known.selected(selector).next().is_none());
+    let missing = selectors.into_iter().filter(|selector| known.matching_series(selector).next().is_none());
     missing.map(move |selector| format!("{what} selects nothing: {}", no_match_reason(selector, known)))
 }
 
@@ -260,10 +265,13 @@ fn missing_statistic_warnings(
     policy: &Policy,
     known: &ReportedSeriesIndex<'_>,
 ) -> impl Iterator<Item = String> {
-    let read = std::iter::once(&policy.indicator).chain(policy.condition.further_indicators());
+    let read = std::iter::once(&policy.indicator).chain(policy.condition.additional_indicators());
     read.filter_map(move |Indicator { selector, statistic, .. }| {
-        let has: BTreeSet<&str> =
-            known.selected(selector).flat_map(|posted| &posted.statistics).map(String::as_str).collect();
+        let has: BTreeSet<&str> = known
+            .matching_series(selector)
+            .flat_map(|posted| &posted.statistics)
+            .map(String::as_str)
+            .collect();
         let (name, statistic) = (&selector.name, statistic.as_str());
         let lacks = !has.is_empty() && !has.contains(statistic);
         let has = has.into_iter().collect::<Vec<_>>().join(", ");
@@ -275,7 +283,7 @@ fn missing_statistic_warnings(
 /// to learn.
 fn sample_interval_warning(what: &str, policy: &Policy, known: &ReportedSeriesIndex<'_>) -> Option<String> {
     let selector = &policy.indicator.selector;
-    let apart = known.selected(selector).filter_map(|posted| posted.apart).min()?;
+    let apart = known.matching_series(selector).filter_map(|posted| posted.apart).min()?;
     let (name, seconds) = (&selector.name, apart.as_millis() / 1000);
     match &policy.condition {
         Condition::Threshold { hold, .. } if (Millis::new(1)..apart).contains(hold) => Some(format!(
@@ -331,7 +339,10 @@ fn no_match_reason(selector: &Selector, known: &ReportedSeriesIndex<'_>) -> Stri
     let attributes: Vec<String> =
         first.attributes.iter().map(|(name, value)| format!("{name} = {}", attribute_text(value))).collect();
     let attributes = if attributes.is_empty() { "none".to_owned() } else { attributes.join(", ") };
-    format!("{} was reported only with attributes that the selector does not match, such as {attributes}", selector.name)
+    format!(
+        "{} was reported only with attributes that the selector does not match, such as {attributes}",
+        selector.name
+    )
 }
 
 #[derive(Debug, Serialize)]
@@ -382,7 +393,7 @@ mod tests {
 
     #[test]
     fn an_unmatched_selector_warning_suggests_the_closest_series() {
-        let series = [queue(&["last"])];
+        let series = [queue_series(&["last"])];
         let known = ReportedSeriesIndex::new(Rules::One, &series);
         let policy = finding_policy("waiting");
         let reported = |policy: &Policy| {
@@ -410,7 +421,7 @@ mod tests {
         }
     }
 
-    fn queue(statistics: &[&str]) -> ReportedSeries {
+    fn queue_series(statistics: &[&str]) -> ReportedSeries {
         let key = SeriesKey {
             source: SourceId::new("engine").expect("a valid name"),
             name: "queue".to_owned(),
@@ -423,7 +434,7 @@ mod tests {
 
     #[test]
     fn a_hold_time_shorter_than_the_sample_interval_causes_a_warning() {
-        let series = [queue(&["last"])];
+        let series = [queue_series(&["last"])];
         let known = ReportedSeriesIndex::new(Rules::NEWEST, &series);
         for (seconds, is_reported) in [(0, false), (30, true), (60, false)] {
             let (enter, leave, hold) = (Quantity::ONE, Quantity::ZERO, Millis::from_secs(seconds));
@@ -449,7 +460,7 @@ mod tests {
             (&["increase", "mean"], &["it reads `last` of queue, which has only increase, mean"]),
         ];
         for (statistics, expected) in rows {
-            let series = [queue(statistics)];
+            let series = [queue_series(statistics)];
             let known = ReportedSeriesIndex::new(Rules::NEWEST, &series);
             assert_eq!(missing_statistic_warnings("it", &policy, &known).collect::<Vec<_>>(), expected);
         }

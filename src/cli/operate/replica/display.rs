@@ -28,7 +28,7 @@ pub(super) struct Ranking {
 }
 
 impl Ranking {
-    pub(super) fn of(mut overview: ConductOverview, status: &[StatusSnapshot]) -> Self {
+    pub(super) fn new(mut overview: ConductOverview, status: &[StatusSnapshot]) -> Self {
         let row = |replica: ReplicaIndex| {
             let own = status.iter().find(|status| status.replica == replica.to_string())?;
             Some(
@@ -74,7 +74,7 @@ impl fmt::Display for Ranking {
                 standing,
                 patterns,
                 comma_separated(kinds),
-                summary.responses_in_words(settings.respond),
+                summary.format_responses(settings.respond),
             ]
         };
         write_table(
@@ -153,7 +153,7 @@ pub(super) struct CaseReport<'a> {
 }
 
 impl<'a> CaseReport<'a> {
-    pub(super) fn of(verified: &'a VerifiedCase) -> Self {
+    pub(super) fn from_case(verified: &'a VerifiedCase) -> Self {
         Self { case: verified.case(), signed_by: verified.signers() }
     }
 }
@@ -189,7 +189,7 @@ impl fmt::Display for CaseReport<'_> {
             )?;
         }
         if !summary.responses.is_empty() {
-            writeln!(f, "responses: {}", summary.responses_in_words(*respond))?;
+            writeln!(f, "responses: {}", summary.format_responses(*respond))?;
         }
         if *quarantine_left_ms > Millis::ZERO {
             let left = Millis::from_secs(quarantine_left_ms.as_millis().div_ceil(60_000) * 60);
@@ -200,7 +200,7 @@ impl fmt::Display for CaseReport<'_> {
                 format_duration(left)
             )?;
         }
-        write_advice(f, summary)?;
+        write_next_steps(f, summary)?;
         let observers: Vec<String> = observed.keys().map(ToString::to_string).collect();
         let heading: Vec<&str> =
             ["COUNTER", "MERGED"].into_iter().chain(observers.iter().map(String::as_str)).collect();
@@ -224,7 +224,7 @@ impl fmt::Display for CaseReport<'_> {
     }
 }
 
-fn write_advice(f: &mut fmt::Formatter<'_>, summary: &ReplicaSummary) -> fmt::Result {
+fn write_next_steps(f: &mut fmt::Formatter<'_>, summary: &ReplicaSummary) -> fmt::Result {
     let replica = summary.replica;
     if summary.responses.contains(&ConductResponse::QuarantineProposed) {
         writeln!(

@@ -72,14 +72,14 @@ impl EngineClient {
             None => ("Bearer", secret.expose().to_owned()),
             Some(user) if self.engine == EngineKind::Airflow => {
                 let login = json!({ "username": user, "password": secret.expose() });
-                ("Bearer", field(&self.call("/auth/token", Some(login)).await?, "/access_token")?)
+                ("Bearer", deserialize_field(&self.call("/auth/token", Some(login)).await?, "/access_token")?)
             }
             Some(user) => ("Basic", STANDARD.encode(format!("{user}:{}", secret.expose()))),
         };
         let mut value = HeaderValue::from_str(&format!("{scheme} {credential}"))?;
         value.set_sensitive(true);
         self.headers.insert(header::AUTHORIZATION, value);
-        self.secrets.push(Secret::received(credential));
+        self.secrets.push(Secret::from_network(credential));
         Ok(())
     }
 
@@ -99,13 +99,19 @@ impl EngineClient {
         let mut listings = Vec::new();
         for (kind, labels) in kinds.iter().filter(|(kind, _)| may_match(&format!("{prefix}/{kind}/"))) {
             let found = match self.engine {
-                EngineKind::Airflow if *kind == "dag" => self.dags().await?,
-                EngineKind::Airflow => {
-                    pools(&self.airflow("pools", "order_by=id").await?, &["/name"], "/slots")?
+                EngineKind::Airflow if *kind == "dag" => self.list_airflow_dags().await?,
+                EngineKind::Airflow => extract_pools(
+                    &self.list_airflow_resources("pools", "order_by=id").await?,
+                    &["/name"],
+                    "/slots",
+                )?,
+                EngineKind::Prefect => {
+                    extract_pools(&self.list_prefect_work_pools().await?, &["/name"], "/concurrency_limit")?
                 }
-                EngineKind::Prefect => pools(&self.prefect().await?, &["/name"], "/concurrency_limit")?,
-                EngineKind::Dagster => pools(&self.dagster().await?, &["/concurrencyKey"], "/limit")?,
-                EngineKind::Kubernetes => self.deployments(namespace).await?,
+                EngineKind::Dagster => {
+                    extract_pools(&self.list_dagster_pools().await?, &["/concurrencyKey"], "/limit")?
+                }
+                EngineKind::Kubernetes => self.list_kubernetes_deployments(namespace).await?,
             };
             let is_airflow_pool = self.engine == EngineKind::Airflow && *kind == "pool";
             let metric_label = is_airflow_pool.then_some(AIRFLOW_POOL_NAME);
@@ -114,23 +120,28 @@ impl EngineClient {
         Ok(listings)
     }
 
-    async fn dags(&self) -> anyhow::Result<DiscoveredItems> {
+    async fn list_airflow_dags(&self) -> anyhow::Result<DiscoveredItems> {
         let mut found = DiscoveredItems::new();
-        for dag in self.airflow("dags", "order_by=dag_id&exclude_stale=false").await? {
+        for dag in self.list_airflow_resources("dags", "order_by=dag_id&exclude_stale=false").await? {
             let Some(state) = dag_state(&dag) else { continue };
-            ensure!(found.insert(vec![field(&dag, "/dag_id")?], state).is_none(), LIST_CHANGED_MESSAGE);
+            ensure!(
+                found.insert(vec![deserialize_field(&dag, "/dag_id")?], state).is_none(),
+                LIST_CHANGED_MESSAGE
+            );
         }
         Ok(found)
     }
 
-    async fn airflow(&self, what: &str, query: &str) -> anyhow::Result<Vec<Value>> {
+    async fn list_airflow_resources(&self, what: &str, query: &str) -> anyhow::Result<Vec<Value>> {
         let (mut all, mut first_total) = (Vec::new(), None);
         for _ in 0..MAX_PAGES {
             let answer = self
                 .call(&format!("/api/v2/{what}?{query}&limit={PAGE_SIZE}&offset={}", all.len()), None)
                 .await?;
-            let (total, page): (usize, Vec<Value>) =
-                (field(&answer, "/total_entries")?, field(&answer, &format!("/{what}"))?);
+            let (total, page): (usize, Vec<Value>) = (
+                deserialize_field(&answer, "/total_entries")?,
+                deserialize_field(&answer, &format!("/{what}"))?,
+            );
             ensure!(
                 *first_total.get_or_insert(total) == total && (total == 0 || !page.is_empty()),
                 LIST_CHANGED_MESSAGE
@@ -143,15 +154,16 @@ impl EngineClient {
         Err(too_many_pages_error())
     }
 
-    async fn prefect(&self) -> anyhow::Result<Vec<Value>> {
+    async fn list_prefect_work_pools(&self) -> anyhow::Result<Vec<Value>> {
         // Prefect's own API URL setting already contains /api, optionally followed by a workspace path.
         let api = if self.url.split('/').skip(3).any(|part| part == "api") { "" } else { "/api" };
         let mut all = Vec::new();
-        let total: usize = field(&self.call(&format!("{api}/work_pools/count"), Some(json!({}))).await?, "")?;
+        let total: usize =
+            deserialize_field(&self.call(&format!("{api}/work_pools/count"), Some(json!({}))).await?, "")?;
         for _ in 0..MAX_PAGES {
             let page =
                 self.call(&format!("{api}/work_pools/filter"), Some(json!({ "offset": all.len() }))).await?;
-            let page: Vec<Value> = field(&page, "")?;
+            let page: Vec<Value> = deserialize_field(&page, "")?;
             if page.is_empty() {
                 ensure!(all.len() == total, LIST_CHANGED_MESSAGE);
                 return Ok(all);
@@ -161,13 +173,13 @@ impl EngineClient {
         Err(too_many_pages_error())
     }
 
-    async fn dagster(&self) -> anyhow::Result<Vec<Value>> {
+    async fn list_dagster_pools(&self) -> anyhow::Result<Vec<Value>> {
         let path = if self.url.ends_with("/graphql") { "" } else { "/graphql" };
         let answer = self.call(path, Some(json!({ "query": DAGSTER_POOLS }))).await?;
-        field(&answer, "/data/instance/concurrencyLimits")
+        deserialize_field(&answer, "/data/instance/concurrencyLimits")
     }
 
-    async fn deployments(&self, namespace: Option<&str>) -> anyhow::Result<DiscoveredItems> {
+    async fn list_kubernetes_deployments(&self, namespace: Option<&str>) -> anyhow::Result<DiscoveredItems> {
         let within =
             namespace.map_or_else(String::new, |name| format!("/namespaces/{}", percent_encoded(name)));
         let (mut found, mut next) = (DiscoveredItems::new(), String::new());
@@ -175,8 +187,12 @@ impl EngineClient {
             let page = self
                 .call(&format!("/apis/apps/v1{within}/deployments?limit={PAGE_SIZE}&continue={next}"), None)
                 .await?;
-            let items: Vec<Value> = field(&page, "/items")?;
-            found.extend(pools(&items, &["/metadata/namespace", "/metadata/name"], "/spec/replicas")?);
+            let items: Vec<Value> = deserialize_field(&page, "/items")?;
+            found.extend(extract_pools(
+                &items,
+                &["/metadata/namespace", "/metadata/name"],
+                "/spec/replicas",
+            )?);
             next = percent_encoded(page["metadata"]["continue"].as_str().unwrap_or_default());
             if next.is_empty() {
                 return Ok(found);
@@ -231,17 +247,17 @@ fn too_many_pages_error() -> anyhow::Error {
 }
 
 /// Deserializes the value at a JSON pointer.
-fn field<T: DeserializeOwned>(value: &Value, pointer: &str) -> anyhow::Result<T> {
+fn deserialize_field<T: DeserializeOwned>(value: &Value, pointer: &str) -> anyhow::Result<T> {
     let found = value.pointer(pointer).and_then(|found| T::deserialize(found).ok());
     found.with_context(|| format!("unexpected response for this engine: {pointer:?} is missing or invalid"))
 }
 
 /// Extracts each pool's labels and slot count at the given JSON pointers. Engines use -1 or null for an
 /// unlimited pool.
-fn pools(items: &[Value], labels: &[&str], slots: &str) -> anyhow::Result<DiscoveredItems> {
+fn extract_pools(items: &[Value], labels: &[&str], slots: &str) -> anyhow::Result<DiscoveredItems> {
     let mut found = DiscoveredItems::new();
     for item in items {
-        let values = labels.iter().map(|label| field(item, label)).collect::<Result<_, _>>()?;
+        let values = labels.iter().map(|label| deserialize_field(item, label)).collect::<Result<_, _>>()?;
         let size = item.pointer(slots);
         let state = match size.and_then(Value::as_u64).and_then(|size| u32::try_from(size).ok()) {
             Some(size) => DiscoveredState::Slots(size),
@@ -263,7 +279,7 @@ fn pools(items: &[Value], labels: &[&str], slots: &str) -> anyhow::Result<Discov
 mod tests {
     use serde_json::json;
 
-    use super::{AIRFLOW_POOL_NAME, dag_state, pools};
+    use super::{AIRFLOW_POOL_NAME, dag_state, extract_pools};
     use quorate_config::{DiscoveredState, DiscoveryProposal, EngineListing, MetricLabel, PolicyFile};
     use quorate_documents::{observation::AttributeValue, policy::Policy};
     use quorate_runtime::config_file::ConfigText;
@@ -307,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_without_the_label_keep_working_and_those_that_need_it_are_reported() {
+    fn targets_without_a_pool_name_label_keep_working_and_a_missing_required_label_is_reported() {
         let pools = ["extract", "nightly etl"];
         let text = discover(TEMPLATE, &pools, None).text;
         assert_eq!(selected_pools(&text)[0], AttributeValue::Text("extract".to_owned()));
@@ -324,7 +340,7 @@ mod tests {
         for size in [json!({}), json!({"slots": "many"}), json!({"slots": 1.5}), json!({"slots": u64::MAX})] {
             let items = [json!({"name": "bad", "spec": size}), json!({"name": "good", "spec": {"slots": 2}})];
             let found = Vec::from_iter(
-                pools(&items, &["/name"], "/spec/slots").expect("the list is whole").into_values(),
+                extract_pools(&items, &["/name"], "/spec/slots").expect("the list is whole").into_values(),
             );
             assert!(matches!(found[..], [DiscoveredState::Unfit(_), DiscoveredState::Slots(2)]), "{found:?}");
         }

@@ -147,7 +147,7 @@ impl ActuatorArguments {
     pub(super) async fn start(self, target: &TargetId, state_dir: &Path) -> Result<AnyActuator, Failure> {
         let ca = self.engine.engine_ca.clone();
         let settings = ClientSettings { ca, token_file: None, is_for_engines: true };
-        let client = || HttpClient::with(&settings).map_err(Failure::configuration);
+        let client = || HttpClient::from_settings(&settings).map_err(Failure::configuration);
         match self.kind.expect("the parser requires it without --config") {
             ActuatorKind::Exec => {
                 let ExecArguments { command, command_args, command_timeout } = self.exec;
@@ -240,9 +240,8 @@ impl PoolArguments {
 fn settings_failure(error: AirflowSettingsError) -> Failure {
     match &error {
         AirflowSettingsError::Address(_) | AirflowSettingsError::Name(_) => Failure::usage(error),
-        AirflowSettingsError::InClear(_) => {
-            Failure::usage(error).next("use https://, or pass --airflow-allow-http if you trust the network")
-        }
+        AirflowSettingsError::InClear(_) => Failure::usage(error)
+            .with_hint("use https://, or pass --airflow-allow-http if you trust the network"),
         AirflowSettingsError::Secret(_) => Failure::configuration(error),
     }
 }

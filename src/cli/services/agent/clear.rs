@@ -9,7 +9,7 @@ use std::{fmt, path::PathBuf};
 
 use crate::{
     ExitCode, Failure,
-    common::cluster::{read_root, target},
+    common::cluster::{parse_target, read_root},
     output::CliOutput,
 };
 use quorate_agent::{AgentStateDir, StateFile, StateFileError};
@@ -39,7 +39,7 @@ pub(super) struct AgentClearArgs {
     #[arg(long, env = "QUORATE_ROOT", value_name = "FILE")]
     root: PathBuf,
     /// The target's name, as in the policy file; omit it for an agent that runs with --config
-    #[arg(long, value_name = "NAME", value_parser = target)]
+    #[arg(long, value_name = "NAME", value_parser = parse_target)]
     target: Option<TargetId>,
     /// The agent's state directory
     #[arg(long, value_name = "DIR")]
@@ -72,7 +72,7 @@ pub(super) fn run(arguments: &AgentClearArgs, output: CliOutput) -> Result<ExitC
     if let Some(target) = target {
         let (file, mut state) = StateFile::open(state_dir, &root, target).map_err(state_failure)?;
         check(state.equivocation())?;
-        state.clear(*contradiction);
+        state.clear_equivocation(*contradiction);
         file.save(&state).map_err(state_failure)?;
     } else {
         let directory = AgentStateDir::open(state_dir, &root).map_err(state_failure)?;
@@ -100,11 +100,11 @@ impl fmt::Display for ContradictionClearedEvent {
 /// Converts an error in the agent's state directory into a [`Failure`] with an exit code and a hint.
 pub(super) fn state_failure(error: StateFileError) -> Failure {
     match &error {
-        StateFileError::Damaged(_) | StateFileError::Unusable { .. } => Failure::refused(error).next(
+        StateFileError::Damaged(_) | StateFileError::Unusable { .. } => Failure::refused(error).with_hint(
             "restore the state directory from a backup, or manually compare the target with the newest \
              head before you start with an empty directory",
         ),
-        StateFileError::OtherAgent { .. } => Failure::usage(error).next(
+        StateFileError::OtherAgent { .. } => Failure::usage(error).with_hint(
             "give each agent its own state directory, and use --target only with the directory of a \
                  single-target agent",
         ),

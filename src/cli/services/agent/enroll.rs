@@ -10,7 +10,7 @@ use std::{
 
 use crate::{
     ExitCode, Failure,
-    common::operator::{OperatorArguments, OperatorSession, failure, progress},
+    common::operator::{OperatorArguments, OperatorSession, operator_client_failure, progress_callback},
     output::CliOutput,
 };
 use quorate_agent::config::TargetPattern;
@@ -73,24 +73,29 @@ struct KeyChangeArgs {
 pub(super) async fn run(arguments: AgentEnrollArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let AgentEnrollArgs { targets, what, replaces, operator } = arguments;
     let keys = AgentKeyChange {
-        bind: what.agent_key.as_deref().map(public_key).transpose()?,
+        bind: what.agent_key.as_deref().map(load_public_key).transpose()?,
         unbind: what.unbind.or(replaces),
     };
     let mut session = OperatorSession::open(operator, output).await?;
     let requests = if let [pattern] = &targets[..]
-        && let Some(target) = pattern.only()
+        && let Some(target) = pattern.literal_target()
     {
-        Vec::from_iter(keys.request(target))
+        Vec::from_iter(keys.into_request(target))
     } else {
         let replicas = &session.replicas;
-        let bound = replicas.client.agents(&replicas.root, progress(output)).await.map_err(failure)?;
-        let in_force = PolicyFile::parse("the policies in force", &replicas.policies(|_| true).await?.text);
+        let bound = replicas
+            .client
+            .agents(&replicas.root, progress_callback(output))
+            .await
+            .map_err(operator_client_failure)?;
+        let in_force =
+            PolicyFile::parse("the policies in force", &replicas.await_policies(|_| true).await?.text);
         let rules = in_force
             .map_err(Failure::failed)?
             .genesis(&GenesisDefaults::default())
             .map_err(Failure::failed)?
             .rules;
-        keys.requests(&targets, bound, rules).map_err(Failure::refused)?
+        keys.into_requests(&targets, bound, rules).map_err(Failure::refused)?
     };
     if requests.is_empty() {
         output.human_line("nothing to do: these targets already have the requested keys")?;
@@ -110,7 +115,7 @@ struct AgentKeyChange {
 }
 
 impl AgentKeyChange {
-    fn request(self, target: TargetId) -> Option<OperatorAction> {
+    fn into_request(self, target: TargetId) -> Option<OperatorAction> {
         match self.bind {
             Some(ed25519) => Some(OperatorAction::BindAgent { target, ed25519, replaces: self.unbind }),
             None => self.unbind.map(|keyid| OperatorAction::UnbindAgent { target, keyid }),
@@ -119,7 +124,7 @@ impl AgentKeyChange {
 
     /// Builds the requests for the matching targets whose keys need to change. Rules version 1 needs one
     /// request per target.
-    fn requests(
+    fn into_requests(
         self,
         patterns: &[TargetPattern],
         mut bound: BTreeMap<TargetId, Vec<KeyId>>,
@@ -144,8 +149,11 @@ impl AgentKeyChange {
             let left =
                 Self { bind: bind.filter(|_| !is_bound(new)), unbind: unbind.filter(|_| is_bound(unbind)) };
             let is_last = bind.is_none() && is_bound(unbind) && keys.len() == 1;
-            anyhow::ensure!(!is_last, "cannot unbind the only agent key of {target}; bind another key first, or replace this one");
-            single.extend(left.request(target.clone()).map(|request| (target, request)));
+            anyhow::ensure!(
+                !is_last,
+                "cannot unbind the only agent key of {target}; bind another key first, or replace this one"
+            );
+            single.extend(left.into_request(target.clone()).map(|request| (target, request)));
         }
         if !rules.changes_agents_in_bulk() {
             return Ok(single.into_values().collect());
@@ -160,14 +168,14 @@ impl AgentKeyChange {
     }
 }
 
-fn public_key(text: &str) -> Result<Digest, Failure> {
+fn load_public_key(text: &str) -> Result<Digest, Failure> {
     if let Ok(key) = text.parse() {
         return Ok(key);
     }
     let path = PathBuf::from(text);
     if looks_secret(&path) {
         let error = anyhow::anyhow!("{text} is readable only by its owner, so it looks like a secret key");
-        return Err(Failure::refused(error).next("give the public key, the file that ends in .pub"));
+        return Err(Failure::refused(error).with_hint("give the public key, the file that ends in .pub"));
     }
     let key = read_public_key(&path).map_err(Failure::failed)?;
     Ok(Digest::from_bytes(key.to_bytes()))
@@ -194,7 +202,7 @@ mod tests {
                 let key = if number < 10 { Digest::of(raw.as_bytes()) } else { old };
                 (TargetId::new(format!("dag/{number:0124}")).expect("the longest name"), vec![key])
             });
-            AgentKeyChange { bind, unbind }.requests(
+            AgentKeyChange { bind, unbind }.into_requests(
                 &[pattern.parse().expect(pattern)],
                 bound.collect(),
                 rules,

@@ -14,11 +14,11 @@ use tokio::{
 use super::{
     actuator::{ActuatorArguments, handle_startup_check},
     clear::state_failure,
-    show::show,
+    show::print_agent_events,
 };
 use crate::{
     ClientFlags, ExitCode, Failure,
-    common::cluster::{read_root, target},
+    common::cluster::{parse_target, read_root},
     output::CliOutput,
 };
 use quorate_agent::{
@@ -102,7 +102,7 @@ pub(super) struct AgentRunArgs {
     )]
     replicas: Vec<String>,
     /// The target's name, as in the policy file
-    #[arg(long, value_name = "NAME", value_parser = target, required_unless_present = "config")]
+    #[arg(long, value_name = "NAME", value_parser = parse_target, required_unless_present = "config")]
     target: Option<TargetId>,
     /// The target's shard [default: detected automatically]
     #[arg(long, value_name = "NUMBER")]
@@ -177,15 +177,15 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
             agent.find_shard();
         }
         serve(
-            agent.insight(),
+            agent.status_handle(),
             served,
             Box::pin(agent.run(wait_for_shutdown_request())),
-            show(events, output, trace),
+            print_agent_events(events, output, trace),
         )
         .await
     } else {
         let targets = FileTargets::open(&file, &settings.state_folder).map_err(Failure::configuration)?;
-        for airflow in targets.airflows() {
+        for airflow in targets.airflow_actuators() {
             handle_startup_check(airflow.check_kind().await)?;
         }
         let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
@@ -194,10 +194,10 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
             agent.use_cluster_stale_after();
         }
         serve(
-            agent.insight(),
+            agent.status_handle(),
             served,
             Box::pin(agent.run(targets, wait_for_shutdown_request())),
-            show(events, output, trace),
+            print_agent_events(events, output, trace),
         )
         .await
     };
@@ -214,8 +214,11 @@ impl AgentRunArgs {
         };
         let root = read_root(&path(&self.root, &file.root_file, "--root, or `root_file`")?)?;
         let addresses = if self.replicas.is_empty() { &file.replicas } else { &self.replicas };
-        let client =
-            self.reach.clone().or(file.ca_file.clone(), file.token_file.clone()).client(addresses)?;
+        let client = self
+            .reach
+            .clone()
+            .with_defaults(file.ca_file.clone(), file.token_file.clone())
+            .client(addresses)?;
         let span = |flag: Option<u64>, key| flag.map(Millis::from_secs).or(key).unwrap_or(DEFAULT_TOLERANCE);
         Ok(FleetSettings {
             replicas: AgentReplicaClient::new(client, addresses, root.committee().size())
@@ -277,7 +280,7 @@ async fn serve(
 
 fn agent_failure(error: AgentError) -> Failure {
     match error {
-        AgentError::Equivocation { .. } => Failure::refused(error).next(
+        AgentError::Equivocation { .. } => Failure::refused(error).with_hint(
             "more replicas have signed conflicting documents than the committee tolerates; show both \
              documents to the owners, and see `quorate agent clear --help` for how to continue",
         ),

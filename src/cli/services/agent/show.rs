@@ -18,7 +18,7 @@ use quorate_types::TargetId;
 /// How long events about targets that became idle are batched before they are printed as one line.
 const IDLE_BATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) async fn show(
+pub(super) async fn print_agent_events(
     mut events: mpsc::Receiver<impl Into<TargetEvent>>,
     output: CliOutput,
     trace: AgentTrace,
@@ -30,15 +30,15 @@ pub(super) async fn show(
         let reported: TargetEvent = tokio::select! {
             reported = events.recv() => match reported {
                 Some(reported) => reported.into(),
-                None => return show_idle(&mut idle, output),
+                None => return print_idle_targets(&mut idle, output),
             },
             _ = gathered.tick(), if !idle.is_empty() => {
-                show_idle(&mut idle, output)?;
+                print_idle_targets(&mut idle, output)?;
                 continue;
             }
         };
         let mut own = traces.remove(&reported.target).unwrap_or_else(|| trace.clone());
-        own.note(&reported, wall_clock());
+        own.record_event(&reported, wall_clock());
         traces.extend(own.is_open().then(|| (reported.target.clone(), own)));
         if let (OutputFormat::Human, Some(target)) = (output.format(), &reported.target) {
             if idle.is_empty() {
@@ -54,7 +54,7 @@ pub(super) async fn show(
     }
 }
 
-fn show_idle(idle: &mut BTreeMap<TargetId, String>, output: CliOutput) -> Result<(), Failure> {
+fn print_idle_targets(idle: &mut BTreeMap<TargetId, String>, output: CliOutput) -> Result<(), Failure> {
     let mut by_reason: BTreeMap<String, (TargetId, usize)> = BTreeMap::new();
     for (target, why) in std::mem::take(idle) {
         by_reason.entry(why).and_modify(|(_, others)| *others += 1).or_insert((target, 0));

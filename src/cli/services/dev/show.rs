@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::Value;
 use std::{collections::BTreeSet, fs::File, io::Write as _};
 
-use super::wrap::wrapped;
+use super::wrap::wrap_text;
 use crate::{
     common::cluster::DEV_REPLICAS,
     output::{CliOutput, OutputError, OutputFormat, terminal_width, time_of_day},
@@ -62,8 +62,10 @@ impl DevEventPrinter {
             (OutputFormat::Human, DevClusterUpdate::Ready(info)) => self.print_wrapped(&ready_text(info)),
             (OutputFormat::Jsonl, DevClusterUpdate::Ready(info)) => {
                 let event = serde_json::to_value(info).unwrap_or_default();
-                self.output
-                    .record(&ProcessEventRecord { process: "dev", event: with_name(event, "cluster_ready") })
+                self.output.record(&ProcessEventRecord {
+                    process: "dev",
+                    event: with_process_name(event, "cluster_ready"),
+                })
             }
             (OutputFormat::Jsonl, DevClusterUpdate::Event { name, json }) => {
                 let event = serde_json::from_str(json).unwrap_or_default();
@@ -87,7 +89,7 @@ impl DevEventPrinter {
         }
         match serde_json::from_str::<ReplicaEvent>(json) {
             Ok(event) => self
-                .line_of(&event)
+                .format_event_line(&event)
                 .map_or(Ok(()), |line| self.print_wrapped(&format!("{} {line}", time_of_day()))),
             // Output that is not an event is still printed as text.
             Err(_) if json.starts_with(name) => self.print_wrapped(json),
@@ -98,14 +100,14 @@ impl DevEventPrinter {
     /// Prints a human-readable line, wrapped to the terminal's width. Redirected output is not wrapped.
     fn print_wrapped(&self, text: &str) -> Result<(), OutputError> {
         match terminal_width() {
-            Some(width) => self.output.human_line(wrapped(text, width)),
+            Some(width) => self.output.human_line(wrap_text(text, width)),
             None => self.output.human_line(text),
         }
     }
 
     /// Returns the human-readable line for an event, or `None` if it is suppressed, for example as a
     /// duplicate from another replica.
-    fn line_of(&mut self, event: &ReplicaEvent) -> Option<String> {
+    fn format_event_line(&mut self, event: &ReplicaEvent) -> Option<String> {
         let line = event.to_string();
         let once = match event {
             ReplicaEvent::PlanDerived { .. }
@@ -179,7 +181,7 @@ Ctrl-C shuts down gracefully (twice: immediately); the same command resumes",
     )
 }
 
-fn with_name(mut event: Value, name: &str) -> Value {
+fn with_process_name(mut event: Value, name: &str) -> Value {
     if let Some(fields) = event.as_object_mut() {
         fields.insert("event".to_owned(), Value::String(name.to_owned()));
     }

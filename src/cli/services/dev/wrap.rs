@@ -6,11 +6,11 @@
 const INDENT: &str = "    ";
 
 /// Wraps `text` to at most `width` characters per line. A longer word is put on a separate line.
-pub(super) fn wrapped(text: &str, width: usize) -> String {
-    text.lines().map(|line| wrapped_line(line, width)).collect::<Vec<_>>().join("\n")
+pub(super) fn wrap_text(text: &str, width: usize) -> String {
+    text.lines().map(|line| wrap_line(line, width)).collect::<Vec<_>>().join("\n")
 }
 
-fn wrapped_line(line: &str, width: usize) -> String {
+fn wrap_line(line: &str, width: usize) -> String {
     if line.chars().count() <= width {
         return line.to_owned();
     }
@@ -34,7 +34,7 @@ fn wrapped_line(line: &str, width: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::wrapped;
+    use super::wrap_text;
 
     #[test]
     fn long_lines_are_broken_between_words_and_short_ones_left_alone() {
@@ -47,7 +47,7 @@ mod tests {
             ("", ""),
         ];
         for (text, expected) in rows {
-            assert_eq!(wrapped(text, 10), expected, "{text:?}");
+            assert_eq!(wrap_text(text, 10), expected, "{text:?}");
         }
     }
 
@@ -56,7 +56,7 @@ mod tests {
         let text =
             "agent-airflow_extract_pool: verified plan 31 under head 33 (1 of 1 signatures: 45c86c84..)";
         for width in 1..120 {
-            let broken = wrapped(text, width);
+            let broken = wrap_text(text, width);
             let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
             assert_eq!(words(&broken), words(text), "{width}");
         }

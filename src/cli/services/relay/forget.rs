@@ -4,7 +4,7 @@ use serde::Serialize;
 use std::{fmt, time::Duration};
 
 use crate::{ExitCode, Failure, output::CliOutput};
-use quorate_documents::genesis::some_names;
+use quorate_documents::genesis::format_truncated_names;
 use quorate_ingest::relays::{FORGET_PATH, ForgetRelay, ForgetRelayResponse};
 use quorate_relay::RelayDestination;
 use quorate_runtime::{
@@ -39,17 +39,17 @@ pub(super) async fn run(
     }
     if !errors.is_empty() {
         let error = anyhow::anyhow!("some replicas did not accept the request: {}", errors.join("; "));
-        return Err(Failure::failed(error).next(
+        return Err(Failure::failed(error).with_hint(
             "check that they run this version and accept the relay's token, then run the command again",
         ));
     }
     if !was_known {
-        let error =
-            anyhow::anyhow!("no replica waits for relay {relay:?} (if you pass a token, only the sources that the \
-                 token allows are checked)");
-        return Err(
-            Failure::failed(error).next("`quorate status` shows the identifier of each relay that is down")
+        let error = anyhow::anyhow!(
+            "no replica waits for relay {relay:?} (if you pass a token, only the sources that the \
+                 token allows are checked)"
         );
+        return Err(Failure::failed(error)
+            .with_hint("`quorate status` shows the identifier of each relay that is down"));
     }
     Ok(ExitCode::Done)
 }
@@ -86,7 +86,11 @@ impl fmt::Display for RelayForgottenEvent<'_> {
         if sources.is_empty() {
             write!(f, "{replica}: was not waiting for relay {relay}")
         } else {
-            write!(f, "{replica}: no longer waits for relay {relay}, which forwarded the sources {}", some_names(sources))
+            write!(
+                f,
+                "{replica}: no longer waits for relay {relay}, which forwarded the sources {}",
+                format_truncated_names(sources)
+            )
         }
     }
 }

@@ -38,7 +38,7 @@ pub(super) fn run(
     out: &Path,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    let jobs = jobs(&arguments.input, out).map_err(Failure::failed)?;
+    let jobs = list_scoring_jobs(&arguments.input, out).map_err(Failure::failed)?;
     fs::create_dir_all(out)
         .with_context(|| format!("cannot create the directory {}", out.display()))
         .map_err(Failure::failed)?;
@@ -48,7 +48,7 @@ pub(super) fn run(
         jobs.iter()
             .skip(first)
             .step_by(threads)
-            .map(|job| score_one(arguments, detector.clone(), job))
+            .map(|job| score_recording(arguments, detector.clone(), job))
             .collect()
     };
     let parts: Vec<Vec<_>> = thread::scope(|scope| {
@@ -77,7 +77,7 @@ pub(super) fn run(
     Ok(ExitCode::Done)
 }
 
-fn score_one(
+fn score_recording(
     arguments: &AnalyzeArgs,
     detector: SeriesDetector,
     job: &ScoringJob,
@@ -88,7 +88,7 @@ fn score_one(
 }
 
 /// Returns a job for each `.csv` or `.csv.gz` file in the directory, sorted by name.
-fn jobs(directory: &Path, out: &Path) -> anyhow::Result<Vec<ScoringJob>> {
+fn list_scoring_jobs(directory: &Path, out: &Path) -> anyhow::Result<Vec<ScoringJob>> {
     let cannot = || format!("cannot read the directory {}", directory.display());
     let mut jobs: BTreeMap<PathBuf, ScoringJob> = BTreeMap::new();
     for entry in fs::read_dir(directory).with_context(cannot)? {

@@ -145,7 +145,7 @@ pub(super) fn score(
     Ok((table.into_inner().expect("writing to memory cannot fail"), done))
 }
 
-pub(super) fn detector(arguments: &AnalyzeArgs) -> Result<SeriesDetector, Failure> {
+pub(super) fn build_detector(arguments: &AnalyzeArgs) -> Result<SeriesDetector, Failure> {
     Ok(match arguments.detector {
         DetectionMethod::Novelty => {
             SeriesDetector::Incidents(Box::new(Incidents::new(arguments.sensitivity)))

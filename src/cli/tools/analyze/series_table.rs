@@ -83,7 +83,7 @@ mod tests {
     use super::{RowCounts, read};
 
     #[test]
-    fn an_older_time_counts_as_the_newest_and_a_row_without_a_value_is_counted() {
+    fn an_out_of_order_row_gets_the_newest_timestamp_and_a_row_without_a_value_is_counted() {
         let file = b"timestamp,value\r\n20,1\r\n10,-2.5e1\r\n25,\r\n26,NaN\r\n30,3\r\n\r\n\n";
         let mut seen = Vec::new();
         let counted = read(file, |written, sample| {

@@ -6,7 +6,7 @@ use std::fmt;
 use strum::VariantArray as _;
 
 use super::{
-    scoring::{AnalyzeArgs, detector},
+    scoring::{AnalyzeArgs, build_detector},
     series_table,
 };
 use crate::{ExitCode, Failure, common::table_file, output::CliOutput};
@@ -56,16 +56,16 @@ pub(super) fn run(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode
                 continue;
             }
             let wanted = AnalyzeArgs { detector: method, sensitivity: *sensitivity, ..arguments.clone() };
-            output.event(&suggestion(&wanted, &samples)?)?;
+            output.event(&build_suggestion(&wanted, &samples)?)?;
         }
     }
     output.human_line("Choose the setting that finds the incidents you know of, with few other alarms.")?;
     Ok(ExitCode::Done)
 }
 
-fn suggestion(wanted: &AnalyzeArgs, samples: &[SeriesSample]) -> Result<Suggestion, Failure> {
+fn build_suggestion(wanted: &AnalyzeArgs, samples: &[SeriesSample]) -> Result<Suggestion, Failure> {
     const DAY_S: f64 = 86_400.0;
-    let mut detector = detector(wanted)?;
+    let mut detector = build_detector(wanted)?;
     let (mut lasts, mut alarms_at_ms) = (false, Vec::new());
     for sample in samples {
         let is_found = detector.observe(*sample).finding.is_some();

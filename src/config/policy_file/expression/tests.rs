@@ -3,11 +3,11 @@
 use super::{ExpressionParseError, LoweredExpression, lower, offset_in_raw_string};
 use quorate_documents::policy::expression::Expression;
 
-const KNOWN: &[&str] = &["backlog", "done", "started"];
+const INPUT_NAMES: &[&str] = &["backlog", "done", "started"];
 
 /// Parses an expression and returns its canonical text.
-fn read(text: &str) -> Result<String, ExpressionParseError> {
-    let LoweredExpression { names, steps, offsets } = lower(text, KNOWN)?;
+fn canonical_text(text: &str) -> Result<String, ExpressionParseError> {
+    let LoweredExpression { names, steps, offsets } = lower(text, INPUT_NAMES)?;
     let expression = Expression::new(names, steps);
     expression
         .map(|expression| expression.text())
@@ -35,10 +35,10 @@ fn expressions_round_trip_without_redundant_parentheses() {
         ("!(!found('x')) && -(-backlog) < 123456789.123456789", ""),
     ];
     for (text, expected) in rows {
-        match read(text) {
+        match canonical_text(text) {
             Ok(written) => {
                 assert_eq!(written, if expected.is_empty() { text } else { expected });
-                assert_eq!(read(&written), Ok(written.clone()), "{text}");
+                assert_eq!(canonical_text(&written), Ok(written.clone()), "{text}");
             }
             Err(fault) => assert_eq!(expected, "refused", "{text}: {fault:?}"),
         }
@@ -77,7 +77,7 @@ fn errors_are_reported_at_their_byte_offset() {
     ];
     let mut wrong = Vec::new();
     for (text, at, why) in rows {
-        match read(text) {
+        match canonical_text(text) {
             Err(fault) if fault.at == at && fault.why.contains(why) => {}
             other => wrong.push(format!("{text}: {other:?}")),
         }
@@ -104,7 +104,7 @@ fn no_text_is_too_deep_for_the_parser() {
         ")".repeat(2000),
     ];
     for text in rows {
-        if let Err(fault) = read(&text) {
+        if let Err(fault) = canonical_text(&text) {
             assert!(!fault.why.contains("panicked"), "{text}");
         }
     }

@@ -52,7 +52,7 @@ fn an_expression_uses_its_named_inputs_or_the_indicator_of_the_first_referenced_
     let fallback = Fallback { change: ActionKind::SetSlots(4), after: Millis::from_secs(300) };
     assert_eq!(controls.fallback, Some(fallback));
     assert_eq!(file.parameters().changing_milli, 250);
-    let genesis = file.genesis(&completion_for(&file)).expect("every target has an agent");
+    let genesis = file.genesis(&genesis_defaults_for(&file)).expect("every target has an agent");
     let written = PolicyFile::parse("written", &policy_text(&genesis)).expect("it is valid");
     assert_eq!(written.genesis(&GenesisDefaults::default()), Ok(genesis));
 }

@@ -43,7 +43,7 @@ fn read(text: &str) -> Genesis {
     PolicyFile::parse("f", text).expect("it is valid").outline().clone()
 }
 
-fn dags(count: usize) -> String {
+fn policy_text_with_dags(count: usize) -> String {
     let rows: String = (0..count).map(|dag| format!("{{ dag_id = 'd{dag}' }},\n")).collect();
     format!(
         "[[target]]\nid = 'airflow/dag/{{dag_id}}'\nswitch.initially = 'running'\ncooldown = '1m'\nplans_per_hour = 4\neach = [{rows}]\n"
@@ -69,7 +69,12 @@ fn rows_take_their_limits_from_formulas_unless_they_override_them() {
 fn a_fleet_round_trips_through_text_and_bytes_and_is_rejected_under_rules_1() {
     let plain = include_str!("../../../../examples/policies/scaling.toml");
     let numbers = POOLS.replace("pool = { min", "number = { unit = 'runs', min").replace("add_slots", "add");
-    for text in [EXAMPLE.to_owned(), numbers, [plain, EXAMPLE, POOLS].concat(), dags(300) + EXAMPLE + POOLS] {
+    for text in [
+        EXAMPLE.to_owned(),
+        numbers,
+        [plain, EXAMPLE, POOLS].concat(),
+        policy_text_with_dags(300) + EXAMPLE + POOLS,
+    ] {
         let genesis = read(&text);
         let written = policy_text(&genesis);
         assert!(written.lines().count() < 450, "a DAG takes one line");
@@ -130,27 +135,30 @@ fn errors_include_target_names_and_counts() {
         ("for_each = { target = \"pool", "# ", "missing field `target`"),
     ];
     for (right, wrong, words) in rows {
-        let text = [POOLS, EXAMPLE, &dags(7)].concat().replace(right, wrong);
+        let text = [POOLS, EXAMPLE, &policy_text_with_dags(7)].concat().replace(right, wrong);
         let error = PolicyFile::parse("f", &text).expect_err(wrong).to_string();
         assert!(error.contains(words), "{wrong}: {error}");
     }
 }
 
 #[test]
-fn instances_are_bounded() {
+fn the_number_of_template_instances_is_limited() {
     let templates: String =
         (0..=MAX_INSTANCES / 500).map(|n| EXAMPLE.replace("keeps", &format!("p{n}"))).collect();
-    let error = PolicyFile::parse("f", &(dags(500) + &templates)).expect_err("too many");
+    let error = PolicyFile::parse("f", &(policy_text_with_dags(500) + &templates)).expect_err("too many");
     assert_eq!(error.message(), "too many instances of policies: 20500, but at most 20000 are allowed");
 }
 
 #[test]
 fn warnings_include_target_names_and_counts() {
-    let before = read(&(dags(10) + EXAMPLE));
-    let with = |right, wrong| dags(10) + &EXAMPLE.replace(right, wrong);
+    let before = read(&(policy_text_with_dags(10) + EXAMPLE));
+    let with = |right, wrong| policy_text_with_dags(10) + &EXAMPLE.replace(right, wrong);
     let rows = [
-        (dags(19) + EXAMPLE, ""),
-        (dags(20) + EXAMPLE, "would cover 20 targets instead of 10; new targets: airflow/dag/d10, "),
+        (policy_text_with_dags(19) + EXAMPLE, ""),
+        (
+            policy_text_with_dags(20) + EXAMPLE,
+            "would cover 20 targets instead of 10; new targets: airflow/dag/d10, ",
+        ),
         (EXAMPLE.to_owned(), "no instances and does nothing: the file has no targets"),
         (with("dag/*", "dags/*"), "airflow/dags/* matches none of the 10 targets (airflow/dag/d0, "),
         (with("*\" }", "*\", except = ['*'] }"), "`except` excludes all 10 targets that it matches"),
@@ -166,7 +174,7 @@ fn warnings_include_target_names_and_counts() {
         (with("for_each", "#") + "target = 'airflow/dag/d1'", "nothing fills in its placeholders"),
     ];
     for (text, words) in rows {
-        let reported = CoverageReport::of(&read(&text), Some(&before)).warnings;
+        let reported = CoverageReport::from_genesis(&read(&text), Some(&before)).warnings;
         assert!(
             reported.len() == usize::from(!words.is_empty()) && reported.concat().contains(words),
             "{words}: {reported:?}"
@@ -176,7 +184,8 @@ fn warnings_include_target_names_and_counts() {
 
 #[test]
 fn a_diff_of_many_targets_has_one_line_per_target() {
-    let (few, many) = (read(&(dags(1) + EXAMPLE)), read(&(dags(3) + EXAMPLE)));
+    let (few, many) =
+        (read(&(policy_text_with_dags(1) + EXAMPLE)), read(&(policy_text_with_dags(3) + EXAMPLE)));
     assert_eq!(
         PolicyDiff::between(&many, &few).to_string(),
         "- 2 targets\n  - airflow/dag/d1\n  - airflow/dag/d2"
@@ -190,15 +199,17 @@ fn a_diff_of_many_targets_has_one_line_per_target() {
 fn each_instance_finds_the_readings_of_its_own_series() {
     let stalls =
         EXAMPLE.replace("above = 3, until = 0, over = \"30m\"", "stalls_while.name = '{target.name}'");
-    let genesis =
-        read(&[dags(3), stalls.clone(), POOLS.to_owned(), stalls.replace("keeps", "also")].concat());
+    let genesis = read(
+        &[policy_text_with_dags(3), stalls.clone(), POOLS.to_owned(), stalls.replace("keeps", "also")]
+            .concat(),
+    );
     let of = |indicator: &Indicator| {
         let first = genesis.indicators().position(|other| other == indicator).expect("it is read");
         IndicatorReading::NoSamples { since: None, learned_interval_ms: first as u64 }
     };
     let readings: Vec<IndicatorReading> = genesis.indicators().map(of).collect();
     for (index, policy) in genesis.policies.iter().enumerate() {
-        let own = std::iter::once(&policy.indicator).chain(policy.condition.further_indicators());
+        let own = std::iter::once(&policy.indicator).chain(policy.condition.additional_indicators());
         assert_eq!(genesis.readings_of(index, &readings), own.map(of).collect::<Vec<_>>());
     }
     assert_eq!(genesis.policies[1].selectors()[1].name, "d1");
@@ -214,19 +225,19 @@ fn only_a_change_of_targets_under_rules_2_may_be_larger_than_other_documents() {
         expires_at: UnixMillis::ZERO,
         request: OperatorAction::ChangePolicies {
             in_force: Digest::ZERO,
-            policies: PolicyList::between(&[], policies),
-            targets: TargetChange::between(&[], targets),
+            policies: PolicyList::from_difference(&[], policies),
+            targets: TargetChange::from_difference(&[], targets),
             sources: None,
             times: None,
         },
     };
-    let genesis = read(&(dags(1000) + EXAMPLE));
+    let genesis = read(&(policy_text_with_dags(1000) + EXAMPLE));
     let (targets, policies) = (change(&genesis.targets, &[]), change(&[], &genesis.policies[..256]));
     for (rules, request, is_taken) in
         [(Rules::Two, &targets, true), (Rules::One, &targets, false), (Rules::Two, &policies, false)]
     {
         let bytes = request.sign(&operator_keys()[0]).to_json();
-        let verified = VerifiedOperatorRequest::verify_under(
+        let verified = VerifiedOperatorRequest::verify_with_rules(
             rules,
             &bytes,
             &operators(),

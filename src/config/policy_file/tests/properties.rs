@@ -282,14 +282,14 @@ fn any_conservation_check() -> impl Strategy<Value = Policy> {
 
 proptest! {
     #[test]
-    fn a_genesis_is_read_as_it_was_written(
+    fn a_genesis_round_trips_through_its_policy_file(
         policies in proptest::collection::vec(any_policy(), 0..5),
         checks in proptest::collection::vec(any_conservation_check(), 0..3),
         sources in proptest::collection::btree_map(
             "[a-z./:]{1,9}".prop_map(|name| SourceId::new(name).expect("a valid name")), "\\PC{1,30}", 0..4),
     ) {
         let file = PolicyFile::parse("good.toml", VALID_FILE).expect("the file is valid");
-        let mut genesis: Genesis = file.genesis(&completion_for(&file)).expect("every target has an agent");
+        let mut genesis: Genesis = file.genesis(&genesis_defaults_for(&file)).expect("every target has an agent");
         let pool = genesis.targets.iter_mut().find(|target| matches!(target.kind, TargetKind::Pool { .. }));
         pool.expect("there is a pool").seen = checks.iter().map(|check| check.indicator.selector.clone()).collect();
         genesis.policies = [policies, checks].concat();
@@ -313,7 +313,7 @@ proptest! {
     }
 
     #[test]
-    fn no_text_makes_the_reader_panic(
+    fn no_text_makes_the_parser_panic(
         at in 0usize..VALID_FILE.len(), cut in 0usize..12, instead in "[\\PC\n\"{}=\\[\\]]{0,8}",
     ) {
         let mut text: Vec<char> = VALID_FILE.chars().collect();

@@ -16,11 +16,11 @@ use quorate_types::{Digest, Height, Millis, ReplicaIndex, View};
 const HEIGHT: Height = Height::new(2);
 
 fn state(text: &str) -> SnapshotId {
-    StateSnapshot::of(text.as_bytes()).expect("the size is within the limit").id()
+    StateSnapshot::from_bytes(text.as_bytes()).expect("the size is within the limit").id()
 }
 
 /// Returns the input that reports a state from an application that has never loaded a checkpoint.
-fn state_at(height: Height, text: &str) -> Input {
+fn state_report_at(height: Height, text: &str) -> Input {
     Input::StateAt { height, snapshot: state(text), installed: Height::ZERO }
 }
 
@@ -38,7 +38,7 @@ fn cluster() -> InMemoryCoreCluster {
 }
 
 fn report_state(cluster: &mut InMemoryCoreCluster, index: u16, text: &str) {
-    cluster.handle_input(index, state_at(HEIGHT, text)).expect("the input is accepted");
+    cluster.handle_input(index, state_report_at(HEIGHT, text)).expect("the input is accepted");
 }
 
 fn checkpoint_votes<'a>(cluster: &'a InMemoryCoreCluster, index: usize) -> Vec<&'a CheckpointVote> {
@@ -106,7 +106,7 @@ fn no_state_is_certified_when_the_replicas_split_evenly() {
 #[test]
 fn a_checkpoint_vote_is_persisted_before_it_is_sent_and_is_signed_only_once() {
     let mut cluster = cluster();
-    let input = |text| state_at(HEIGHT, text);
+    let input = |text| state_report_at(HEIGHT, text);
     cluster.cores[0].handle(Millis::ZERO, input("state")).expect("the input is accepted");
     let first = cluster.cores[0].poll_output();
     let Some(Output::Persist(ConsensusRecord::CheckpointVote(vote))) = first.clone() else {
@@ -127,7 +127,7 @@ fn a_state_at_a_height_without_a_checkpoint_is_not_signed() {
     let mut cluster = cluster();
     let committed = cluster.cores[0].committed_height();
     for height in [Height::ZERO, Height::new(1), Height::new(3), Height::new(committed.number() + 2)] {
-        cluster.handle_input(0, state_at(height, "state")).expect("the input is accepted");
+        cluster.handle_input(0, state_report_at(height, "state")).expect("the input is accepted");
     }
     assert!(checkpoint_votes(&cluster, 0).is_empty());
 }
@@ -152,7 +152,7 @@ fn a_peer_that_connects_later_is_sent_the_newest_checkpoint_and_checkpoint_votes
     assert_eq!(cluster.stable[3].len(), 1);
 }
 
-fn vote_of(index: u16, text: &str) -> CheckpointVote {
+fn signed_checkpoint_vote(index: u16, text: &str) -> CheckpointVote {
     let checkpoint =
         Checkpoint { height: HEIGHT, view: View::new(2), block: Digest::of(b"block"), state: state(text) };
     let signature = key(index).sign(&checkpoint_statement(&committee(4), &checkpoint));
@@ -165,13 +165,13 @@ fn conflicting_and_forged_checkpoint_votes_are_rejected() {
     let from = ReplicaIndex::new(1);
     let mut give =
         |vote| cluster.handle_input(0, Input::Message { from, message: Message::CheckpointVote(vote) });
-    let forged = CheckpointVote { voter: ReplicaIndex::new(2), ..vote_of(1, "state") };
+    let forged = CheckpointVote { voter: ReplicaIndex::new(2), ..signed_checkpoint_vote(1, "state") };
     assert!(matches!(give(forged), Err(InputRejection::Certificate(_))));
-    let in_its_name = CheckpointVote { voter: ReplicaIndex::new(0), ..vote_of(1, "state") };
+    let in_its_name = CheckpointVote { voter: ReplicaIndex::new(0), ..signed_checkpoint_vote(1, "state") };
     assert!(matches!(give(in_its_name), Err(InputRejection::Certificate(_))));
-    give(vote_of(1, "state")).expect("the first vote is accepted");
-    give(vote_of(1, "state")).expect("an identical vote is accepted");
-    assert_eq!(give(vote_of(1, "other")), Err(InputRejection::SecondCheckpoint));
+    give(signed_checkpoint_vote(1, "state")).expect("the first vote is accepted");
+    give(signed_checkpoint_vote(1, "state")).expect("an identical vote is accepted");
+    assert_eq!(give(signed_checkpoint_vote(1, "other")), Err(InputRejection::SecondCheckpoint));
     assert_eq!(
         cluster.cores[0].lost_journal_view(),
         None,
@@ -182,7 +182,7 @@ fn conflicting_and_forged_checkpoint_votes_are_rejected() {
 #[test]
 fn a_replica_stops_signing_when_its_own_checkpoint_vote_is_missing_from_its_journal() {
     let mut cluster = cluster();
-    let message = Message::CheckpointVote(vote_of(0, "state"));
+    let message = Message::CheckpointVote(signed_checkpoint_vote(0, "state"));
     cluster
         .handle_input(0, Input::Message { from: ReplicaIndex::new(1), message })
         .expect("the signature is valid");
@@ -201,10 +201,10 @@ fn pending_checkpoint_votes_and_certificates_are_bounded() {
     let mut checkpoints = CheckpointTracker::new(committee(4).size(), 2);
     for number in 1..1_000 {
         for index in 0..4 {
-            let mut vote = vote_of(index, "state");
+            let mut vote = signed_checkpoint_vote(index, "state");
             vote.checkpoint.height = Height::new(2 * number);
-            if checkpoints.wants(&vote) {
-                checkpoints.count(Verified::new_unchecked(vote));
+            if checkpoints.is_new_vote(&vote) {
+                checkpoints.count_vote(Verified::new_unchecked(vote));
             }
         }
     }
@@ -258,7 +258,7 @@ fn a_checkpoint_vote_unsent_at_a_crash_is_sent_before_any_higher_one() {
     report_state(&mut cluster, 0, "state");
     cluster.in_flight.clear();
     cluster.restart(0);
-    cluster.handle_input(0, state_at(Height::new(4), "later")).expect("the input is accepted");
+    cluster.handle_input(0, state_report_at(Height::new(4), "later")).expect("the input is accepted");
     let output =
         cluster.in_flight.iter().filter(|(_, to, _)| to.as_u16() == 1).filter_map(|(_, _, message)| {
             let Message::CheckpointVote(vote) = message else { return None };
@@ -341,7 +341,7 @@ fn a_diverged_replica_whose_state_matches_again_must_reload_that_checkpoint() {
     name(&mut cluster, 4, &|_| "later", 0);
     assert_eq!(cluster.reloads[2], [Height::new(4)]);
     assert_eq!(
-        cluster.cores[2].transfer(),
+        cluster.cores[2].transfer_progress(),
         None,
         "no transfer is needed, because the replica's journal has the state"
     );
@@ -369,8 +369,8 @@ fn count_certified_checkpoints(interval: u64, behind: u64) -> usize {
             let checkpoint = Checkpoint { height, view, block, state: state("equal") };
             let signature = key(voter).sign(&checkpoint_statement(&committee(4), &checkpoint));
             let vote = CheckpointVote { checkpoint, voter: ReplicaIndex::new(voter), signature };
-            if here.wants(&vote) {
-                here.count(Verified::new_unchecked(vote));
+            if here.is_new_vote(&vote) {
+                here.count_vote(Verified::new_unchecked(vote));
             }
         }
     }
@@ -406,7 +406,7 @@ fn a_block_missing_from_the_newest_checkpoint_record_is_persisted_again() {
     cluster.deliver_all();
     let mut recovery = crate::CoreRecovery::new(super::config(4, 0));
     recovery
-        .record(ConsensusRecord::Block(std::sync::Arc::clone(&cluster.committed[0][2].block)))
+        .replay_record(ConsensusRecord::Block(std::sync::Arc::clone(&cluster.committed[0][2].block)))
         .expect("any block may be stored");
     let safety =
         crate::machine::Agreement::restate(crate::CoreRecovery::new(super::config(4, 0)).finish().hotstuff());

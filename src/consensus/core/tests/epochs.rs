@@ -39,7 +39,8 @@ fn cluster_at_epoch_end(state: &StateSnapshot) -> (InMemoryCoreCluster, EpochOri
         let block = cluster.committed[usize::from(index)][2].clone();
         assert_eq!(block.block.height(), last);
         let (snapshot, installed) = (state.id(), Height::ZERO);
-        let end = EpochEnd { last: block, heirs: ContinuingMembers::of(&committee(4), &committee(4)) };
+        let end =
+            EpochEnd { last: block, heirs: ContinuingMembers::from_committees(&committee(4), &committee(4)) };
         cluster.handle_input(index, Input::Ends { end, snapshot, installed }).expect("the input is accepted");
         cluster.deliver_all();
     }
@@ -47,12 +48,13 @@ fn cluster_at_epoch_end(state: &StateSnapshot) -> (InMemoryCoreCluster, EpochOri
         let [stable] = stable.as_slice() else { panic!("{stable:?}") };
         assert_eq!((stable.height(), stable.checkpoint().state), (last, state.id()));
     }
-    (cluster, state.id().ends_at(last))
+    (cluster, state.id().to_epoch_origin(last))
 }
 
 #[test]
 fn the_application_ends_an_epoch_and_heights_continue_with_the_next_committee() {
-    let state = StateSnapshot::cut(b"the state at the end", 5).expect("the size is within the limit");
+    let state =
+        StateSnapshot::with_chunk_size(b"the state at the end", 5).expect("the size is within the limit");
     let (_, origin) = cluster_at_epoch_end(&state);
     let committee = next_committee(5, origin);
     let mut cluster =
@@ -79,7 +81,7 @@ fn the_application_ends_an_epoch_and_heights_continue_with_the_next_committee() 
 
 #[test]
 fn certificates_of_one_epoch_are_invalid_in_another() {
-    let state = StateSnapshot::of(b"state").expect("the size is within the limit");
+    let state = StateSnapshot::from_bytes(b"state").expect("the size is within the limit");
     let (old, origin) = cluster_at_epoch_end(&state);
     let committee = next_committee(4, origin);
     let mut core = core_of(&committee, 0);
@@ -106,13 +108,13 @@ fn certificates_of_one_epoch_are_invalid_in_another() {
 
 #[test]
 fn a_replica_starts_an_epoch_only_from_the_certified_state() {
-    let state = StateSnapshot::of(b"state").expect("the size is within the limit");
+    let state = StateSnapshot::from_bytes(b"state").expect("the size is within the limit");
     let (_, origin) = cluster_at_epoch_end(&state);
     let mut core = core_of(&next_committee(4, origin), 0);
-    let other = StateSnapshot::of(b"other").expect("the size is within the limit");
+    let other = StateSnapshot::from_bytes(b"other").expect("the size is within the limit");
     core.handle(quorate_types::Millis::ZERO, Input::Begin(other)).expect("a wrong initial state is ignored");
-    assert_eq!(core.installed(), Height::ZERO);
-    assert!(core.transfer().is_some(), "the replica requests the state from its peers");
+    assert_eq!(core.installed_height(), Height::ZERO);
+    assert!(core.transfer_progress().is_some(), "the replica requests the state from its peers");
 }
 
 #[test]
@@ -120,7 +122,7 @@ fn a_replica_that_closes_an_epoch_signs_its_last_height_and_nothing_more() {
     let mut cluster = InMemoryCoreCluster::new(4);
     cluster.handle_input(0, Input::Submit(command("one"))).expect("the command queue has capacity");
     cluster.deliver_all();
-    let state = StateSnapshot::of(b"state").expect("the size is within the limit").id();
+    let state = StateSnapshot::from_bytes(b"state").expect("the size is within the limit").id();
     let committee = committee(4);
     let close = |core: &mut Core| core.close(state).expect("the replica's journal is intact");
     let closing = close(&mut cluster.cores[3]);
@@ -145,7 +147,7 @@ fn a_replica_that_closes_an_epoch_signs_its_last_height_and_nothing_more() {
     );
     records
         .into_iter()
-        .for_each(|record| drop(kept.record(record).expect("the replica's own record replays")));
+        .for_each(|record| drop(kept.replay_record(record).expect("the replica's own record replays")));
     assert!(kept.finish().is_signing_disabled());
 
     // The other three replicas still form a quorum and continue.
@@ -176,12 +178,13 @@ fn an_epoch_ends_only_after_a_remaining_replica_has_the_state() {
     let members = [3, 7, 8].map(|index| key(index).public()).to_vec();
     let next = Committee::new(Digest::of(b"test"), Epoch::new(2), members).expect("the keys are distinct");
     let (state, last) = (
-        StateSnapshot::of(b"state").expect("the size is within the limit").id(),
+        StateSnapshot::from_bytes(b"state").expect("the size is within the limit").id(),
         cluster.committed[0][0].clone(),
     );
     for index in 0..4 {
         assert!(cluster.stable.iter().all(Vec::is_empty), "r{index} has not signed yet");
-        let end = EpochEnd { last: last.clone(), heirs: ContinuingMembers::of(&committee(4), &next) };
+        let end =
+            EpochEnd { last: last.clone(), heirs: ContinuingMembers::from_committees(&committee(4), &next) };
         cluster
             .handle_input(index, Input::Ends { end, snapshot: state, installed: Height::ZERO })
             .expect("the input is accepted");

@@ -10,7 +10,7 @@ use crate::{
     voting::certificate::{proposal_statement, timeout_statement, vote_statement},
 };
 use quorate_knowledge::evidence::{
-    EvidenceError, EvidenceKind, VerifiedEvidence, false_signature, is_entitled,
+    EvidenceError, EvidenceKind, VerifiedEvidence, first_invalid_signature, is_proposer_entitled,
 };
 use quorate_types::{Committee, Digest, Evidence, Height, ReplicaIndex, Signature, SignedStatement, View};
 use std::sync::Arc;
@@ -149,7 +149,7 @@ fn only_a_few_offences_per_replica_are_reported() {
         block = Arc::new(Block::new(View::new(view + 1), ReplicaIndex::new(1), justify, Payload::default()));
     }
     assert_eq!(cluster.evidence.len(), crate::conduct::misbehaviour::MAX_REPORTED_OFFENCES);
-    assert!(cluster.cores[0].buffered().statements <= 10 * 3 * 4);
+    assert!(cluster.cores[0].buffer_usage().statements <= 10 * 3 * 4);
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn an_invalid_certificate_in_a_proposal_is_evidence_only_if_the_leader_signed_it
 
 /// Returns evidence that accuses replica 1 of proposing with these certificates, whether or not they are
 /// valid.
-fn accusation(justify: &QuorumCertificate, entry: Option<&TimeoutCertificate>) -> Evidence {
+fn invalid_certificate_evidence(justify: &QuorumCertificate, entry: Option<&TimeoutCertificate>) -> Evidence {
     let proposal = proposal("a", justify.clone(), entry.cloned());
     let certificates = certificates_bytes(justify, entry);
     let (view, block) = (proposal.block.view(), proposal.block.id());
@@ -227,10 +227,10 @@ fn check_with_both_verifiers(
 ) -> (bool, bool) {
     let verifies = justify.clone().verify(committee).is_ok()
         && entry.is_none_or(|entry| entry.clone().verify(committee).is_ok());
-    let evidence = accusation(justify, entry);
-    let is_cleared = false_signature(&evidence, committee).is_none();
-    let expected =
-        (is_cleared && is_entitled(&evidence, committee)).then_some(EvidenceError::CertificatesVerify);
+    let evidence = invalid_certificate_evidence(justify, entry);
+    let is_cleared = first_invalid_signature(&evidence, committee).is_none();
+    let expected = (is_cleared && is_proposer_entitled(&evidence, committee))
+        .then_some(EvidenceError::CertificatesVerify);
     assert_eq!(VerifiedEvidence::verify(evidence, committee).err(), expected);
     (verifies, is_cleared)
 }

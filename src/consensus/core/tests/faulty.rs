@@ -27,7 +27,7 @@ fn proposal_in(view: u64) -> Proposal {
 }
 
 /// Returns a cluster whose replica 0 has passed views 1 to 4. Replica 1 led view 1 and sent nothing.
-fn after_a_silent_turn() -> InMemoryCoreCluster {
+fn cluster_after_silent_leader() -> InMemoryCoreCluster {
     let mut cluster = InMemoryCoreCluster::new(4);
     cluster.handle_input(0, Input::Submit(command("one"))).expect("the command queue has capacity");
     cluster.now = cluster.cores[0].next_timeout().expect("replica 0 is waiting for replica 1's proposal");
@@ -58,7 +58,7 @@ fn a_leader_stays_silent_until_a_proposal_or_certificate_of_its_current_view_arr
         ("the certificate that ends this view", certified(5), true),
     ];
     for (what, message, is_received) in cases {
-        let mut cluster = after_a_silent_turn();
+        let mut cluster = cluster_after_silent_leader();
         assert!(
             cluster.cores[0].hotstuff().is_leader_silent(ReplicaIndex::new(1)),
             "replica 1 missed its turn as leader"
@@ -89,7 +89,7 @@ fn a_stale_timeout_is_answered_without_being_verified() {
         ("a timeout for the current view", 5, &genesis, None, false),
     ];
     for (what, view, high_qc, entry, is_dropped) in cases {
-        let mut cluster = after_a_silent_turn();
+        let mut cluster = cluster_after_silent_leader();
         cluster.in_flight.clear();
         let (view, from) = (View::new(view), ReplicaIndex::new(3));
         // The signature is not the sender's, so the timeout is rejected if it is verified.
@@ -108,8 +108,8 @@ fn a_stale_timeout_is_answered_without_being_verified() {
 #[test]
 fn a_timeout_for_a_past_view_still_reveals_a_lost_journal() {
     let committee = committee(4);
-    let mut cluster = after_a_silent_turn();
-    let high_qc = signed_by([1, 2, 3], &committee, &proposal_in(9).block);
+    let mut cluster = cluster_after_silent_leader();
+    let high_qc = certificate_signed_by([1, 2, 3], &committee, &proposal_in(9).block);
     let message = Message::Certificates(Certificates { high_qc, high_tc: None });
     cluster
         .handle_input(0, Input::Message { from: DISTANT_REPLICA, message })

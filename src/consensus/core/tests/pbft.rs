@@ -11,7 +11,7 @@ fn cluster() -> InMemoryCoreCluster {
     InMemoryCoreCluster::with_protocol(Protocol::Pbft, 4)
 }
 
-fn pbft(from: u16, message: PbftMessage) -> Input {
+fn pbft_input(from: u16, message: PbftMessage) -> Input {
     Input::Message { from: ReplicaIndex::new(from), message: Message::Pbft(message) }
 }
 
@@ -108,10 +108,10 @@ fn a_second_proposal_for_a_slot_is_rejected_and_produces_evidence() {
     );
     let prepare = Vote { block: block.id(), signature: key(PRIMARY).sign(&output), ..first.prepare.clone() };
     cluster
-        .handle_input(0, pbft(PRIMARY, PbftMessage::PrePrepare(first)))
+        .handle_input(0, pbft_input(PRIMARY, PbftMessage::PrePrepare(first)))
         .expect("the first proposal is accepted");
     let refused =
-        cluster.handle_input(0, pbft(PRIMARY, PbftMessage::PrePrepare(PrePrepare { block, prepare })));
+        cluster.handle_input(0, pbft_input(PRIMARY, PbftMessage::PrePrepare(PrePrepare { block, prepare })));
     assert_eq!(refused, Err(InputRejection::SecondVote));
     assert!(
         matches!(cluster.evidence.as_slice(), [(0, evidence)] if evidence.offender().as_u16() == PRIMARY)
@@ -155,7 +155,7 @@ fn messages_of_another_protocol_are_refused() {
     assert_eq!(cluster.handle_input(0, Input::Message { from, message }), Err(InputRejection::OtherProtocol));
     cluster.handle_input(PRIMARY, Input::Submit(command("one"))).expect("the command queue has capacity");
     let proposal = PbftMessage::PrePrepare(proposals(&cluster).remove(0));
-    assert_eq!(hotstuff.handle_input(0, pbft(PRIMARY, proposal)), Err(InputRejection::OtherProtocol));
+    assert_eq!(hotstuff.handle_input(0, pbft_input(PRIMARY, proposal)), Err(InputRejection::OtherProtocol));
 }
 
 /// Returns a valid view change from a replica that has decided no block.
@@ -186,7 +186,7 @@ fn a_new_view_omits_a_view_change_whose_block_is_unavailable() {
     let certificate = QuorumCertificate { view, height, block: id, signatures };
     let prepared = PreparedBlock { header: block.header(), certificate };
     let mut cluster = cluster();
-    cluster.handle_input(2, pbft(0, view_change(0, 2, Some(prepared)))).expect("the message is valid");
+    cluster.handle_input(2, pbft_input(0, view_change(0, 2, Some(prepared)))).expect("the message is valid");
     assert!(
         cluster
             .in_flight
@@ -195,7 +195,9 @@ fn a_new_view_omits_a_view_change_whose_block_is_unavailable() {
     );
     for sender in [1, 3] {
         assert_eq!(cluster.cores[2].view(), View::new(1));
-        cluster.handle_input(2, pbft(sender, view_change(sender, 2, None))).expect("the message is valid");
+        cluster
+            .handle_input(2, pbft_input(sender, view_change(sender, 2, None)))
+            .expect("the message is valid");
     }
     assert_eq!(
         cluster.cores[2].view(),
@@ -218,7 +220,7 @@ fn blocks_fetched_beyond_the_request_raise_the_highest_certificate() {
     }
     let decided = cluster.committed[0].clone();
     let status = PbftStatus { view: View::new(1), decided: decided[0].certificate.clone() };
-    cluster.handle_input(3, pbft(0, PbftMessage::Status(status))).expect("the certificate is valid");
+    cluster.handle_input(3, pbft_input(0, PbftMessage::Status(status))).expect("the certificate is valid");
     let is_request = |message: &Message| matches!(message, Message::BlockRequest(_));
     let asked = cluster
         .in_flight
@@ -227,7 +229,7 @@ fn blocks_fetched_beyond_the_request_raise_the_highest_certificate() {
         .expect("the replica requests the missing block")
         .1;
     cluster
-        .handle_input(3, pbft(asked.as_u16(), PbftMessage::Decided(decided)))
+        .handle_input(3, pbft_input(asked.as_u16(), PbftMessage::Decided(decided)))
         .expect("the response matches a request");
     assert_eq!(cluster.cores[3].committed_height(), Height::new(3));
     assert_eq!(cluster.cores[3].high_qc().get().height, Height::new(3));
@@ -254,7 +256,9 @@ fn a_block_is_stored_before_its_commit_is_signed() {
     }
     let deliver = |cluster: &mut InMemoryCoreCluster, is_wanted: &dyn Fn(&PbftMessage) -> bool| {
         for (from, message) in held.iter().filter(|(_, message)| is_wanted(message)) {
-            cluster.handle_input(3, pbft(*from, message.clone())).expect("an honest message is accepted");
+            cluster
+                .handle_input(3, pbft_input(*from, message.clone()))
+                .expect("an honest message is accepted");
         }
         cluster.in_flight.clear();
     };
@@ -404,15 +408,15 @@ fn forged_or_too_few_suspicions_cause_no_view_change() {
     let bytes =
         crate::voting::certificate::suspicion_bytes(&committee_with_protocol(Protocol::Pbft, 4), view);
     let stolen = crate::Suspicion { view, signature: key(2).sign(&bytes) };
-    assert!(cluster.handle_input(0, pbft(3, PbftMessage::Suspicion(stolen))).is_err());
+    assert!(cluster.handle_input(0, pbft_input(3, PbftMessage::Suspicion(stolen))).is_err());
     for keys in [&[1, 2][..], &[1, 2, 2]] {
         let signatures =
             (1..).map(ReplicaIndex::new).zip(keys.iter().map(|of| key(*of).sign(&bytes))).collect();
         let certificate = crate::SuspicionCertificate { view, signatures };
-        assert!(cluster.handle_input(0, pbft(3, PbftMessage::Suspected(certificate))).is_err());
+        assert!(cluster.handle_input(0, pbft_input(3, PbftMessage::Suspected(certificate))).is_err());
     }
     cluster
-        .handle_input(0, pbft(2, PbftMessage::Suspicion(stolen)))
+        .handle_input(0, pbft_input(2, PbftMessage::Suspicion(stolen)))
         .expect("a suspicion from its own signer is accepted");
     let joins = |(.., message): &(_, _, Message)| matches!(message, Message::Pbft(PbftMessage::Suspicion(_)));
     assert!(!cluster.in_flight.iter().any(joins) && cluster.journals[0].is_empty());

@@ -11,7 +11,8 @@ use quorate_types::{Height, Millis, ReplicaIndex};
 const LATE_REPLICA: u16 = 3;
 
 fn snapshot() -> StateSnapshot {
-    StateSnapshot::cut(b"the state of all who were there", 5).expect("the size is within the limit")
+    StateSnapshot::with_chunk_size(b"the state of all who were there", 5)
+        .expect("the size is within the limit")
 }
 
 /// Returns four replicas, the last of which has never been connected, and the height of the others' stable
@@ -46,7 +47,7 @@ fn state_report(
     height: Height,
     snapshot: &StateSnapshot,
 ) -> Input {
-    let installed = cluster.cores[usize::from(index)].installed();
+    let installed = cluster.cores[usize::from(index)].installed_height();
     Input::StateAt { height, snapshot: snapshot.id(), installed }
 }
 
@@ -82,7 +83,7 @@ fn a_replica_that_joins_after_blocks_were_pruned_continues_from_the_checkpoint()
     let (mut cluster, height) = cluster_with_late_replica();
     connect_and_wait(&mut cluster);
     assert_eq!(cluster.installed[usize::from(LATE_REPLICA)], [height]);
-    assert_eq!(cluster.cores[usize::from(LATE_REPLICA)].transfer(), None);
+    assert_eq!(cluster.cores[usize::from(LATE_REPLICA)].transfer_progress(), None);
     commit(&mut cluster, 1_000_000);
     let tip = cluster.commits[0].last().copied();
     assert_eq!(
@@ -133,7 +134,7 @@ fn a_gone_response_from_a_single_peer_starts_no_transfer() {
             } else if let (LATE_REPLICA, Message::BlockRequest(request)) = (from.as_u16(), message) {
                 asked += 1;
                 let from = ReplicaIndex::new(0);
-                let gone = gone(CatchUpRequest::Blocks(request), &stable);
+                let gone = gone_response(CatchUpRequest::Blocks(request), &stable);
                 let taken = cluster.handle_input(LATE_REPLICA, Input::Message { from, message: gone });
                 assert!(matches!(taken, Ok(()) | Err(InputRejection::Unsolicited)), "{taken:?}");
             }
@@ -142,10 +143,10 @@ fn a_gone_response_from_a_single_peer_starts_no_transfer() {
         cluster.handle_input(LATE_REPLICA, Input::Timer).expect("a timer input never fails");
     }
     assert!(asked > 6, "the replica sent {asked} requests");
-    assert_eq!(cluster.cores[usize::from(LATE_REPLICA)].transfer(), None);
+    assert_eq!(cluster.cores[usize::from(LATE_REPLICA)].transfer_progress(), None);
 }
 
-fn gone(asked: CatchUpRequest, checkpoint: &StableCheckpoint) -> Message {
+fn gone_response(asked: CatchUpRequest, checkpoint: &StableCheckpoint) -> Message {
     Message::Gone(GoneResponse { asked, checkpoint: checkpoint.clone() })
 }
 
@@ -171,7 +172,7 @@ fn a_gone_response_must_match_the_outstanding_request() {
                 for wrong in [CatchUpRequest::Chunks(chunks), CatchUpRequest::Blocks(other)] {
                     let taken = cluster.handle_input(
                         LATE_REPLICA,
-                        Input::Message { from: to, message: gone(wrong, &stable) },
+                        Input::Message { from: to, message: gone_response(wrong, &stable) },
                     );
                     assert_eq!(taken, Err(InputRejection::Unsolicited), "{wrong:?}");
                 }
@@ -181,7 +182,7 @@ fn a_gone_response_must_match_the_outstanding_request() {
         cluster.handle_input(LATE_REPLICA, Input::Timer).expect("a timer input never fails");
     }
     assert!(asked > 6, "the replica sent {asked} requests");
-    assert_eq!(cluster.cores[usize::from(LATE_REPLICA)].transfer(), None);
+    assert_eq!(cluster.cores[usize::from(LATE_REPLICA)].transfer_progress(), None);
 }
 
 #[test]
@@ -201,7 +202,7 @@ fn a_checkpoint_signed_by_less_than_a_quorum_starts_no_transfer() {
                     .handle_input(LATE_REPLICA, Input::Message { from, message })
                     .expect("an honest message is accepted");
             } else if let (LATE_REPLICA, Message::BlockRequest(request)) = (from.as_u16(), message) {
-                let gone = gone(CatchUpRequest::Blocks(request), &forged);
+                let gone = gone_response(CatchUpRequest::Blocks(request), &forged);
                 let taken = cluster.handle_input(LATE_REPLICA, Input::Message { from: to, message: gone });
                 assert!(matches!(taken, Err(InputRejection::Certificate(_))), "{taken:?}");
                 refused += 1;
@@ -212,7 +213,7 @@ fn a_checkpoint_signed_by_less_than_a_quorum_starts_no_transfer() {
     }
     assert!(refused > 3);
     let late = &cluster.cores[usize::from(LATE_REPLICA)];
-    assert_eq!((late.transfer(), late.committed_height()), (None, Height::ZERO));
+    assert_eq!((late.transfer_progress(), late.committed_height()), (None, Height::ZERO));
 }
 
 #[test]
@@ -232,7 +233,7 @@ fn an_uncertified_newer_checkpoint_does_not_replace_the_transfer_target() {
     for _ in 0..20 {
         while let Some((from, to, message)) = cluster.in_flight.pop_front() {
             if let (LATE_REPLICA, Message::ChunkRequest(request)) = (from.as_u16(), &message) {
-                let gone = gone(CatchUpRequest::Chunks(*request), &forged);
+                let gone = gone_response(CatchUpRequest::Chunks(*request), &forged);
                 let taken = cluster.handle_input(LATE_REPLICA, Input::Message { from: to, message: gone });
                 assert!(matches!(taken, Err(InputRejection::Certificate(_))), "{taken:?}");
                 refused += 1;
@@ -246,7 +247,7 @@ fn an_uncertified_newer_checkpoint_does_not_replace_the_transfer_target() {
         cluster.handle_input(LATE_REPLICA, Input::Timer).expect("a timer input never fails");
     }
     assert!(refused > 3);
-    let target = cluster.cores[usize::from(LATE_REPLICA)].transfer().map(|transfer| transfer.height);
+    let target = cluster.cores[usize::from(LATE_REPLICA)].transfer_progress().map(|transfer| transfer.height);
     assert_eq!(target, Some(height));
 }
 
@@ -263,7 +264,8 @@ fn a_diverged_replica_downloads_the_certified_state_and_keeps_its_block_tree() {
         commit(&mut cluster, 1_000_000 + number);
     }
     let (before, commits) = (cluster.cores[2].committed_height(), cluster.commits[2].len());
-    let right = StateSnapshot::cut(b"a later state of all", 5).expect("the size is within the limit");
+    let right =
+        StateSnapshot::with_chunk_size(b"a later state of all", 5).expect("the size is within the limit");
     cluster.served_snapshot = Some(right.clone());
     for index in [0, 1, 2, LATE_REPLICA] {
         let state = if index == 2 { &snapshot() } else { &right };
@@ -289,13 +291,13 @@ fn after_a_reload_the_application_may_report_later_states_again() {
     let view = quorate_types::View::new(1);
     let block = Arc::new(crate::Block::new(view, ReplicaIndex::new(1), justify, payload));
     let certificate = super::certificate(4, &block);
-    checkpoints.committed(&CommittedBlock { block, certificate });
+    checkpoints.record_commit(&CommittedBlock { block, certificate });
     let named = |checkpoints: &mut CheckpointTracker| {
-        checkpoints.record_state(Height::new(1), snapshot().id(), checkpoints.installed())
+        checkpoints.record_state(Height::new(1), snapshot().id(), checkpoints.installed_height())
     };
     assert!(named(&mut checkpoints).is_some());
     assert!(named(&mut checkpoints).is_none(), "a state is accepted only once per height");
-    let before = checkpoints.installed();
+    let before = checkpoints.installed_height();
     checkpoints.record_install(Height::new(1));
     assert!(
         checkpoints.record_state(Height::new(1), snapshot().id(), before).is_none(),
@@ -321,7 +323,7 @@ fn a_state_reported_before_the_installed_checkpoint_was_loaded_is_not_signed() {
     let stale = Input::StateAt { height: next, snapshot: snapshot().id(), installed: Height::ZERO };
     cluster.handle_input(LATE_REPLICA, stale).expect("the input is accepted");
     assert_eq!(signed(&cluster), 0);
-    let right = StateSnapshot::cut(b"the state above", 5).expect("the size is within the limit");
+    let right = StateSnapshot::with_chunk_size(b"the state above", 5).expect("the size is within the limit");
     let right = state_report(&cluster, LATE_REPLICA, next, &right);
     cluster.handle_input(LATE_REPLICA, right).expect("the input is accepted");
     assert_eq!(signed(&cluster), 1);

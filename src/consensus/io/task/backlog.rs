@@ -56,7 +56,7 @@ impl EventBacklog {
     }
 
     #[cfg(test)]
-    pub(super) const fn waiting(&self) -> QueuedBlockTotals {
+    pub(super) const fn queued_block_totals(&self) -> QueuedBlockTotals {
         self.waiting
     }
 

@@ -33,7 +33,7 @@ pub struct InjectedFaults {
 }
 
 impl InjectedFaults {
-    pub(super) const fn withholds(&self, message: &Message) -> bool {
+    pub(super) const fn should_drop_message(&self, message: &Message) -> bool {
         self.withholds_proposals
             && matches!(
                 message,
@@ -61,7 +61,7 @@ impl DelayedFrames {
     }
 
     /// Returns when the oldest frame is due to be sent.
-    pub(super) fn due(&self) -> Option<Instant> {
+    pub(super) fn next_send_time(&self) -> Option<Instant> {
         self.frames.front().map(|(until, _)| *until)
     }
 

@@ -143,7 +143,7 @@ impl OpenedConsensus {
     /// carry full blocks instead of [references to batches](quorate_consensus::batches), and the journal does
     /// not use its fast hash.
     #[must_use]
-    pub fn keeping_formats_1(self) -> Self {
+    pub fn restrict_to_format_1(self) -> Self {
         Self { keeps_formats_1: true, ..self }
     }
 
@@ -190,5 +190,14 @@ impl OpenedConsensus {
     #[must_use]
     pub fn committed_height(&self) -> Height {
         self.core.committed_height()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl OpenedConsensus {
+    #[must_use]
+    pub fn keeping_formats_1(self) -> Self {
+        self.restrict_to_format_1()
     }
 }

@@ -69,7 +69,7 @@ async fn task_from_parts<D: Disk>(
 
 impl<D: Disk> ConsensusTask<D> {
     /// Commits `commands` commands, one per block, and returns the events for the application.
-    fn order(&mut self, commands: u64) -> Vec<String> {
+    fn commit_commands(&mut self, commands: u64) -> Vec<String> {
         for number in 0..commands {
             let head = (self.core.committed_height().number(), number);
             let command = Command::new(borsh::to_vec(&head).expect("in memory"), Vec::new()).expect("small");
@@ -80,7 +80,7 @@ impl<D: Disk> ConsensusTask<D> {
     }
 
     fn report_snapshot(&mut self, height: Height, state: &[u8], installed: Height) -> Vec<String> {
-        let snapshot = StateSnapshot::of(state).expect("small");
+        let snapshot = StateSnapshot::from_bytes(state).expect("small");
         let request =
             ConsensusRequest::Checkpoint { height, snapshot, notes: Vec::new(), installed, ends: None };
         self.serve(request).expect("the disk works");
@@ -112,7 +112,7 @@ impl<D: Disk> ConsensusTask<D> {
 
 /// Returns an empty `SavedConsensusState`. Its contents do not matter, because the checkpoint record is
 /// already written.
-fn empty_restated<D>(task: &ConsensusTask<D>) -> SavedConsensusState {
+fn empty_saved_state<D>(task: &ConsensusTask<D>) -> SavedConsensusState {
     let safety = quorate_consensus::testing::empty_safety(task.core.high_qc().get().clone());
     SavedConsensusState { safety: ProtocolSafetyState::HotStuff(Box::new(safety)), uncommitted: Vec::new() }
 }
@@ -121,29 +121,29 @@ fn empty_restated<D>(task: &ConsensusTask<D>) -> SavedConsensusState {
 async fn a_reload_redelivers_the_checkpoint_snapshot_and_the_blocks_above_it() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (mut task, _links, _inbox) = task(directory.path()).await;
-    task.order(INTERVAL + 1);
+    task.commit_commands(INTERVAL + 1);
     let height = Height::new(INTERVAL);
     assert_eq!(task.report_snapshot(height, b"state", Height::ZERO), [format!("stable {height}")]);
-    task.order(2);
-    let (checkpoint, restated) = (task.latest_stable_checkpoint(), empty_restated(&task));
+    task.commit_commands(2);
+    let (checkpoint, restated) = (task.latest_stable_checkpoint(), empty_saved_state(&task));
     task.handle_stable_checkpoint(checkpoint, &restated, true).expect("the disk works");
     task.flush_outputs().expect("the disk works");
     let newest = task.core.committed_height().number();
     let above = (INTERVAL + 1..=newest).map(|height| format!("committed {height}"));
     let expected = [format!("stable {height}"), format!("installed {height}")].into_iter().chain(above);
     assert_eq!(task.drain_events(), expected.collect::<Vec<_>>());
-    assert_eq!(task.core.installed(), height);
+    assert_eq!(task.core.installed_height(), height);
 
     // Before it processes the reload, the application reports one more snapshot, of its old state.
     let next = Height::new(2 * INTERVAL);
     while task.core.committed_height() < next {
-        task.order(1);
+        task.commit_commands(1);
     }
     assert_eq!(task.report_snapshot(next, b"stale", Height::ZERO), [""; 0]);
     assert_eq!(task.latest_stable_checkpoint().height(), height, "the stale snapshot was not signed");
     assert_eq!(task.report_snapshot(next, b"right", height), [format!("stable {next}")]);
     let stable = task.latest_stable_checkpoint();
-    assert_eq!(stable.checkpoint().state, StateSnapshot::of(b"right").expect("small").id());
+    assert_eq!(stable.checkpoint().state, StateSnapshot::from_bytes(b"right").expect("small").id());
     let base = task
         .history
         .checkpoint_record_for(next)
@@ -156,7 +156,7 @@ async fn a_reload_redelivers_the_checkpoint_snapshot_and_the_blocks_above_it() {
 async fn no_output_is_released_if_the_journal_sync_fails() {
     let disk = MemoryDisk::default();
     let (history, core, _) =
-        ConsensusHistory::open(disk.clone(), journal(1 << 20), config()).expect("an empty disk");
+        ConsensusHistory::open(disk.clone(), journal_config(1 << 20), config()).expect("an empty disk");
     let (mut task, _links, _inbox) = task_from_parts(core, history).await;
     let command = Command::new(b"one".to_vec(), Vec::new()).expect("small");
     task.submit(CommandClass::Own, command).expect("the mempool has capacity");
@@ -170,7 +170,7 @@ async fn no_output_is_released_if_the_journal_sync_fails() {
 async fn the_durability_signal_waits_for_the_notes_to_be_synced() {
     let disk = MemoryDisk::default();
     let (history, core, _) =
-        ConsensusHistory::open(disk.clone(), journal(1 << 20), config()).expect("an empty disk");
+        ConsensusHistory::open(disk.clone(), journal_config(1 << 20), config()).expect("an empty disk");
     let (mut task, _links, _inbox) = task_from_parts(core, history).await;
     let (reported, mut durable) = oneshot::channel();
     let notes = vec![b"a seal".to_vec()];
@@ -190,9 +190,9 @@ async fn signing_stops_only_when_f_plus_one_peers_report_a_duplicate_key() {
     task.one_honest = 2;
     let [one, other] = [1, 2].map(ReplicaIndex::new);
     task.handle_key_in_use_reports(vec![one]);
-    assert_eq!((task.order(1).len(), task.status.key_in_use.len()), (1, 0));
+    assert_eq!((task.commit_commands(1).len(), task.status.key_in_use.len()), (1, 0));
     task.handle_key_in_use_reports(vec![one, other]);
-    assert_eq!((task.order(1).len(), task.status.key_in_use.len()), (0, 2));
+    assert_eq!((task.commit_commands(1).len(), task.status.key_in_use.len()), (0, 2));
 }
 
 /// Tests rule CONS-L1.
@@ -204,7 +204,7 @@ async fn reading_from_peers_pauses_while_the_backlog_is_at_its_block_or_byte_lim
         |number: u8| Command::new(vec![number], vec![number; MAX_WAITING_BYTES / 12]).expect("allowed");
     for (bytes, most) in [(false, MAX_WAITING_BLOCKS), (true, 13)] {
         let mut ordered = 0;
-        while !task.is_behind() {
+        while !task.is_application_behind() {
             let command = if bytes {
                 large(ordered)
             } else {
@@ -213,12 +213,15 @@ async fn reading_from_peers_pauses_while_the_backlog_is_at_its_block_or_byte_lim
             task.submit(CommandClass::Own, command).expect("the mempool has capacity");
             task.flush_outputs().expect("the disk works");
             ordered += 1;
-            assert!(usize::from(ordered) <= most, "{:?}", task.backlog.waiting());
+            assert!(usize::from(ordered) <= most, "{:?}", task.backlog.queued_block_totals());
         }
         assert!(ordered > 5);
         task.backlog.pop().expect("a block is queued");
         while task.backlog.pop().is_some() {}
-        assert_eq!((task.is_behind(), task.backlog.waiting()), (false, QueuedBlockTotals::default()));
+        assert_eq!(
+            (task.is_application_behind(), task.backlog.queued_block_totals()),
+            (false, QueuedBlockTotals::default())
+        );
     }
 }
 
@@ -254,7 +257,7 @@ async fn own_commands_that_do_not_fit_in_the_mempool_are_kept_for_retry() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (mut task, _links, _inbox) = task(directory.path()).await;
     let parts: Vec<_> = (0..MAX_PENDING_COMMANDS + 2).map(|number| (number.to_le_bytes(), [])).collect();
-    task.serve(ConsensusRequest::SubmitAll(Command::many(&parts).expect("small")))
+    task.serve(ConsensusRequest::SubmitAll(Command::new_batch(&parts).expect("small")))
         .expect("nothing is written");
     assert_eq!((task.core.pending_commands(), task.status.without_room), (MAX_PENDING_COMMANDS, 2));
     task.flush_outputs().expect("the disk works");
@@ -272,7 +275,7 @@ async fn outputs_before_a_record_wait_for_a_sync_only_if_an_earlier_record_is_un
     for (notes, leaves) in [(Vec::new(), true), (vec![b"a seal".to_vec()], false)] {
         let disk = MemoryDisk::default();
         let (history, core, _) =
-            ConsensusHistory::open(disk, journal(1 << 20), config()).expect("an empty disk");
+            ConsensusHistory::open(disk, journal_config(1 << 20), config()).expect("an empty disk");
         let (mut task, _links, _inbox) = task_from_parts(core, history).await;
         let (reported, mut durable) = oneshot::channel();
         let submit = vec![Command::new(b"one".to_vec(), Vec::new()).expect("small")];
@@ -284,7 +287,7 @@ async fn outputs_before_a_record_wait_for_a_sync_only_if_an_earlier_record_is_un
     }
 }
 
-fn journal(segment_bytes: u64) -> JournalConfig {
+fn journal_config(segment_bytes: u64) -> JournalConfig {
     let identity = Identity { cluster: Digest::of(b"cluster"), key: Digest::of(b"key") };
     JournalConfig { identity, salt: Salt::new([7; SALT_BYTES]), segment_bytes }
 }

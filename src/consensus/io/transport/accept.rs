@@ -74,7 +74,12 @@ pub(super) async fn accept_all(
             shared.record_refusal(&LinkError::HandshakeTimeout);
         }
         let done = Arc::new(AtomicBool::new(false));
-        let task = connections.spawn(receive(Arc::clone(&shared), acceptor.clone(), tcp, Arc::clone(&done)));
+        let task = connections.spawn(handle_connection(
+            Arc::clone(&shared),
+            acceptor.clone(),
+            tcp,
+            Arc::clone(&done),
+        ));
         handshakes.push_back(Handshake { from, task, done });
     }
 }
@@ -90,7 +95,12 @@ fn eviction_index(from: impl Iterator<Item = IpAddr>) -> Option<usize> {
 }
 
 /// Handles one accepted connection from the handshake until it closes.
-async fn receive(shared: Arc<SharedLinkState>, acceptor: TlsAcceptor, tcp: TcpStream, done: Arc<AtomicBool>) {
+async fn handle_connection(
+    shared: Arc<SharedLinkState>,
+    acceptor: TlsAcceptor,
+    tcp: TcpStream,
+    done: Arc<AtomicBool>,
+) {
     let opened = timeout(HANDSHAKE_TIMEOUT, InboundConnection::open(&shared, &acceptor, tcp)).await;
     done.store(true, Ordering::Relaxed);
     let (mut connection, greeted) = match opened.unwrap_or(Err(LinkError::HandshakeTimeout)) {

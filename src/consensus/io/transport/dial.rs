@@ -51,7 +51,7 @@ pub(super) async fn keep_connected(
         let connecting = timeout(HANDSHAKE_TIMEOUT, OutboundConnection::open(&shared, &target));
         let connected = tokio::select! {
             connected = connecting => connected.unwrap_or(Err(LinkError::HandshakeTimeout)),
-            () = closed(&mut closing) => return,
+            () = wait_for_shutdown(&mut closing) => return,
         };
         let error = match connected {
             Ok(mut connection) => {
@@ -75,21 +75,21 @@ pub(super) async fn keep_connected(
         }
         peer.record_error(&error);
         tokio::select! {
-            () = sleep(jittered(delay)) => {}
-            () = closed(&mut closing) => return,
+            () = sleep(add_jitter(delay)) => {}
+            () = wait_for_shutdown(&mut closing) => return,
         }
         delay = (delay * 2).min(MAX_BACKOFF);
     }
 }
 
 /// Resolves when the links shut down.
-async fn closed(closing: &mut watch::Receiver<bool>) {
+async fn wait_for_shutdown(closing: &mut watch::Receiver<bool>) {
     drop(closing.wait_for(|closing| *closing).await);
 }
 
 /// Returns a random duration between 50% and 100% of `delay`, so that replicas that restart together do not
 /// dial in lockstep.
-fn jittered(delay: Duration) -> Duration {
+fn add_jitter(delay: Duration) -> Duration {
     // If no random number is available, use the full delay.
     let random = getrandom::u32().unwrap_or(u32::MAX);
     delay / 2 + (delay / 2).mul_f64(f64::from(random) / f64::from(u32::MAX))
@@ -162,12 +162,12 @@ impl OutboundConnection {
                     Ok(frame) => self.on_frame(peer, &frame),
                     Err(error) => Err(error),
                 },
-                () = closed(closing) => {
+                () = wait_for_shutdown(closing) => {
                     // Best effort: frames that cannot be sent in time are dropped.
-                    let _ended = timeout(shared.timings.flush, self.finish(peer)).await;
+                    let _ended = timeout(shared.timings.flush, self.flush_and_close(peer)).await;
                     Err(LinkError::ShutDown)
                 }
-                _ = self.ticks.tick() => self.on_tick(shared.now).await,
+                _ = self.ticks.tick() => self.ping_or_time_out(shared.now).await,
                 () = peer.waiting.notified() => self.write_batch(peer).await,
             };
             if let Err(error) = step {
@@ -197,7 +197,7 @@ impl OutboundConnection {
         }
     }
 
-    async fn on_tick(&mut self, now: fn() -> UnixMillis) -> Result<(), LinkError> {
+    async fn ping_or_time_out(&mut self, now: fn() -> UnixMillis) -> Result<(), LinkError> {
         match &self.ping {
             Some(ping) if ping.sent_at.elapsed() > self.idle_timeout => Err(LinkError::Silent),
             Some(_) => Ok(()),
@@ -247,7 +247,7 @@ impl OutboundConnection {
         Ok(timeout(self.idle_timeout, self.stream.flush()).await.map_err(|_| LinkError::Silent)??)
     }
 
-    async fn finish(&mut self, peer: &PeerLinkState) -> Result<(), LinkError> {
+    async fn flush_and_close(&mut self, peer: &PeerLinkState) -> Result<(), LinkError> {
         while !lock(&peer.outbox).is_empty() {
             self.write_batch(peer).await?;
         }

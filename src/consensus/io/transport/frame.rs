@@ -75,7 +75,7 @@ impl LinkFrame {
     /// # Errors
     /// Returns [`FrameError`] if the buffer does not start with a valid frame. The rest of the stream is then
     /// unreadable too.
-    pub fn take(arrived: &mut BytesMut) -> Result<Option<Self>, FrameError> {
+    pub fn decode_from_buffer(arrived: &mut BytesMut) -> Result<Option<Self>, FrameError> {
         parse_frame(arrived).map(|taken| match taken {
             FrameParseResult::Frame(frame) => Some(frame),
             FrameParseResult::Missing(_) => None,
@@ -101,7 +101,7 @@ impl Hello {
     /// Returns the handshake fields (protocol version, cluster and epoch) that members of this committee
     /// send.
     #[must_use]
-    pub const fn of(committee: &Committee) -> Self {
+    pub const fn for_committee(committee: &Committee) -> Self {
         Self::in_epoch(committee.cluster(), committee.epoch())
     }
 
@@ -147,7 +147,7 @@ impl ProcessId {
 
     /// Returns the process ID in which every byte is `number`.
     #[must_use]
-    pub const fn numbered(number: u8) -> Self {
+    pub const fn from_repeated_byte(number: u8) -> Self {
         Self([number; PROCESS_BYTES])
     }
 }
@@ -304,13 +304,39 @@ fn parse_frame(buffer: &mut BytesMut) -> Result<FrameParseResult, FrameError> {
     frame.map(FrameParseResult::Frame).ok_or(FrameError::Body)
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl LinkFrame {
+    pub fn take(arrived: &mut BytesMut) -> Result<Option<Self>, FrameError> {
+        Self::decode_from_buffer(arrived)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Hello {
+    #[must_use]
+    pub const fn of(committee: &Committee) -> Self {
+        Self::for_committee(committee)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ProcessId {
+    #[must_use]
+    pub const fn numbered(number: u8) -> Self {
+        Self::from_repeated_byte(number)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn frames() -> Vec<LinkFrame> {
         let hello = Hello { version: 1, cluster: Digest::of(b"c"), epoch: Epoch::new(7) };
-        let (process, met) = (ProcessId::numbered(1), Some(ProcessId::numbered(2)));
+        let (process, met) = (ProcessId::from_repeated_byte(1), Some(ProcessId::from_repeated_byte(2)));
         vec![
             LinkFrame::Hello(Greeting { hello, process, met }),
             LinkFrame::Hello(Greeting { hello, process, met: None }),

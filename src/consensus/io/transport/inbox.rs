@@ -16,7 +16,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use quorate_consensus::{Command, weight};
+use quorate_consensus::{Command, page_memory_bytes};
 use quorate_types::{CommitteeSize, ReplicaIndex};
 
 /// The maximum number of queued incoming frames per peer: about as many as can be verified in a few tens of
@@ -33,13 +33,13 @@ pub struct Inbound {
     pub from: ReplicaIndex,
     /// The frame's body, not yet validated.
     pub frame: Bytes,
-    /// The decoded commands, if the frame is a batch (see [`LinkInbox::read_batches`]).
+    /// The decoded commands, if the frame is a batch (see [`LinkInbox::set_batch_decoder`]).
     pub batch: Option<Vec<Command>>,
 }
 
 impl Inbound {
-    fn weight(&self) -> usize {
-        weight(self.frame.len(), self.batch.as_ref().map_or(0, Vec::len))
+    fn memory_bytes(&self) -> usize {
+        page_memory_bytes(self.frame.len(), self.batch.as_ref().map_or(0, Vec::len))
     }
 }
 
@@ -130,7 +130,7 @@ impl LinkInbox {
     }
 
     /// Sets the function that decodes the commands of each newly arriving frame into [`Inbound::batch`].
-    pub fn read_batches(&mut self, batch_in: fn(&Bytes) -> Option<Vec<Command>>) {
+    pub fn set_batch_decoder(&mut self, batch_in: fn(&Bytes) -> Option<Vec<Command>>) {
         self.0.lock().decode_batch = batch_in;
     }
 
@@ -141,7 +141,7 @@ impl LinkInbox {
 
     /// Returns the next frame if one is ready, without waiting.
     pub fn try_recv(&mut self) -> Option<Inbound> {
-        let inbound = self.0.lock().take()?;
+        let inbound = self.0.lock().pop_next_frame()?;
         self.0.capacity_freed[inbound.from.as_usize()].notify_one();
         Some(inbound)
     }
@@ -183,7 +183,7 @@ impl InboxSender {
     }
 
     /// Returns the number of queued frames from a peer.
-    pub(super) fn waiting(&self, from: ReplicaIndex) -> usize {
+    pub(super) fn queued_frame_count(&self, from: ReplicaIndex) -> usize {
         self.lock().peers[from.as_usize()].len()
     }
 
@@ -194,14 +194,14 @@ impl InboxSender {
 }
 
 impl InboxState {
-    fn take(&mut self) -> Option<Inbound> {
+    fn pop_next_frame(&mut self) -> Option<Inbound> {
         let indices = (self.next_peer..self.peers.len()).chain(0..self.next_peer);
         for index in indices {
             let queue = &mut self.peers[index];
             if queue.paused_until.is_some_and(|end| Instant::now() < end) {
                 continue;
             }
-            if let Some(inbound) = queue.take() {
+            if let Some(inbound) = queue.pop_frame() {
                 self.next_peer = (index + 1) % self.peers.len();
                 return Some(inbound);
             }
@@ -221,7 +221,7 @@ impl PeerInboxQueue {
     /// Moves the frame into the queue if it fits, and returns whether it did. An empty queue accepts a frame
     /// of any size.
     fn add(&mut self, inbound: &mut Option<Inbound>, passes: fn(&[u8]) -> bool) -> bool {
-        let bytes = inbound.as_ref().map_or(0, Inbound::weight);
+        let bytes = inbound.as_ref().map_or(0, Inbound::memory_bytes);
         let full = self.len() >= INCOMING_FRAMES || self.bytes + bytes > INCOMING_BYTES;
         if full && self.len() > 0 {
             return false;
@@ -233,9 +233,9 @@ impl PeerInboxQueue {
         true
     }
 
-    fn take(&mut self) -> Option<Inbound> {
+    fn pop_frame(&mut self) -> Option<Inbound> {
         let inbound = self.priority.pop_front().or_else(|| self.others.pop_front())?;
-        self.bytes -= inbound.weight();
+        self.bytes -= inbound.memory_bytes();
         Some(inbound)
     }
 
@@ -247,6 +247,10 @@ impl PeerInboxQueue {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl LinkInbox {
+    pub fn read_batches(&mut self, batch_in: fn(&Bytes) -> Option<Vec<Command>>) {
+        self.set_batch_decoder(batch_in);
+    }
+
     pub fn let_pass(&mut self, passes: fn(&[u8]) -> bool) {
         self.set_priority_filter(passes);
     }
@@ -329,7 +333,7 @@ mod tests {
         }
         assert_eq!(inbox.recv().await.map(|inbound| inbound.from), Some(replica(1)));
         held_back.await.expect("the queue has capacity now");
-        assert_eq!(mailroom.waiting(replica(1)), INCOMING_FRAMES);
+        assert_eq!(mailroom.queued_frame_count(replica(1)), INCOMING_FRAMES);
     }
 
     #[tokio::test]
@@ -351,9 +355,9 @@ mod tests {
     #[tokio::test]
     async fn decoded_commands_are_attached_to_their_frame_and_count_towards_its_size() {
         let (mut inbox, mailroom) = inbox();
-        inbox.read_batches(|frame| Command::many(&vec![([], []); frame.len()]).ok());
+        inbox.set_batch_decoder(|frame| Command::new_batch(&vec![([], []); frame.len()]).ok());
         mailroom.push(replica(0), Bytes::from_static(b"xyz")).await.expect("the reader is there");
-        assert_eq!(mailroom.lock().peers[0].bytes, weight(3, 3));
+        assert_eq!(mailroom.lock().peers[0].bytes, page_memory_bytes(3, 3));
         assert_eq!(inbox.try_recv().and_then(|inbound| inbound.batch).map(|batch| batch.len()), Some(3));
         assert_eq!(mailroom.lock().peers[0].bytes, 0);
     }

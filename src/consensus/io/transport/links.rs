@@ -122,7 +122,7 @@ impl PeerLinks {
         let acceptor = tls::acceptor(&secret, admitted.collect())?;
         let (inbox, inbox_sender) = LinkInbox::new(size);
         let shared = Arc::new(SharedLinkState {
-            hello: Hello::of(&committee),
+            hello: Hello::for_committee(&committee),
             process: ProcessId::random().map_err(|error| LinksError::Random(error.to_string()))?,
             now,
             timings,
@@ -195,7 +195,7 @@ pub async fn serve_endings(
     };
     // There are no peers, so every connection closes after its handshake.
     let shared = SharedLinkState {
-        hello: Hello::of(&committee),
+        hello: Hello::for_committee(&committee),
         process,
         now: UnixMillis::default,
         timings: LinkTimings::DEFAULT,
@@ -222,7 +222,7 @@ impl LinkSender {
     /// Returns [`SendError`] if the frame is too large or `to` is not a peer.
     pub fn send(&self, to: ReplicaIndex, frame: Bytes, class: SendPriority) -> Result<(), SendError> {
         check_length(&frame)?;
-        self.0.peer(to).ok_or(SendError::NoSuchPeer(to))?.queue(frame, class);
+        self.0.peer(to).ok_or(SendError::NoSuchPeer(to))?.enqueue_frame(frame, class);
         Ok(())
     }
 
@@ -232,7 +232,7 @@ impl LinkSender {
     /// Returns [`SendError::TooLong`] if the frame is too large.
     pub fn broadcast(&self, frame: &Bytes, class: SendPriority) -> Result<(), SendError> {
         check_length(frame)?;
-        self.0.peers.values().for_each(|peer| peer.queue(frame.clone(), class));
+        self.0.peers.values().for_each(|peer| peer.enqueue_frame(frame.clone(), class));
         Ok(())
     }
 
@@ -243,8 +243,8 @@ impl LinkSender {
         let peers = self.0.peers.values().map(|peer| {
             let mut status = lock(&peer.status).clone();
             let outbox = lock(&peer.outbox);
-            (status.queued_frames, status.queued_bytes) = (outbox.frames(), outbox.bytes());
-            status.waiting_frames = self.0.inbox_sender.waiting(status.peer);
+            (status.queued_frames, status.queued_bytes) = (outbox.frame_count(), outbox.bytes());
+            status.waiting_frames = self.0.inbox_sender.queued_frame_count(status.peer);
             status
         });
         LinksStatus { peers: peers.collect(), refused, last_refusal }

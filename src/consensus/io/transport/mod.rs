@@ -59,7 +59,7 @@ pub use frame::{Greeting, Hello, LinkFrame, MAX_ENDING_BYTES, MAX_FRAME_BYTES, P
 pub use inbox::{INCOMING_BYTES, INCOMING_FRAMES, Inbound, LinkInbox};
 pub use links::{LinkSender, LinksConfig, LinksError, PeerLinks, SendError, serve_endings};
 pub use outbox::{OUTGOING_BYTES, OUTGOING_FRAMES, SendPriority};
-pub use past_epochs::{ProbeError, ask_how_it_ended, peer_has_seen_key};
+pub use past_epochs::{ProbeError, fetch_epoch_end_proof, peer_has_seen_key};
 pub use shared::PastEpochs;
 pub use status::{LinkStatus, LinksStatus};
 

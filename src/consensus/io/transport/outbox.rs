@@ -72,23 +72,23 @@ impl Outbox {
     pub(super) fn take_batch(&mut self, bytes: usize) -> Vec<Bytes> {
         let mut batch = Vec::new();
         let mut capacity = bytes / 2;
-        self.expedited.fill(&mut batch, &mut capacity);
+        self.expedited.fill_batch(&mut batch, &mut capacity);
         capacity += bytes - bytes / 2;
         let begins_with_bulk = std::mem::take(&mut self.bulk_is_next);
         if begins_with_bulk {
             self.bulk.move_one(&mut batch, &mut capacity);
         }
-        self.urgent.fill(&mut batch, &mut capacity);
+        self.urgent.fill_batch(&mut batch, &mut capacity);
         self.bulk_is_next = capacity == 0 && !begins_with_bulk && !self.bulk.frames.is_empty();
-        self.bulk.fill(&mut batch, &mut capacity);
+        self.bulk.fill_batch(&mut batch, &mut capacity);
         batch
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.frames() == 0
+        self.frame_count() == 0
     }
 
-    pub(super) fn frames(&self) -> usize {
+    pub(super) fn frame_count(&self) -> usize {
         self.expedited.frames.len() + self.urgent.frames.len() + self.bulk.frames.len()
     }
 
@@ -113,7 +113,7 @@ impl FrameQueue {
         true
     }
 
-    fn fill(&mut self, batch: &mut Vec<Bytes>, capacity: &mut usize) {
+    fn fill_batch(&mut self, batch: &mut Vec<Bytes>, capacity: &mut usize) {
         while *capacity > 0 && self.move_one(batch, capacity) {}
     }
 }
@@ -135,7 +135,7 @@ mod tests {
             0,
             "each class has a separate limit"
         );
-        assert_eq!(outbox.frames(), OUTGOING_FRAMES + 1);
+        assert_eq!(outbox.frame_count(), OUTGOING_FRAMES + 1);
         assert_eq!(outbox.take_batch(1), [Bytes::from_static(b"1")]);
         assert_eq!(outbox.take_batch(1), [Bytes::from_static(b"bulk")]);
     }

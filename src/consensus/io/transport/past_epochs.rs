@@ -72,7 +72,7 @@ async fn send_ending<S: AsyncRead + AsyncWrite + Unpin>(
 /// # Errors
 /// Returns [`ProbeError`] if the peer does not respond or rejects this replica's key. That can happen if the
 /// key is not in the committee of the peer's current epoch.
-pub async fn ask_how_it_ended(
+pub async fn fetch_epoch_end_proof(
     cluster: Digest,
     epoch: Epoch,
     secret: &SecretKey,
@@ -85,7 +85,7 @@ pub async fn ask_how_it_ended(
 /// information only until it restarts.
 ///
 /// # Errors
-/// Returns the same errors as [`ask_how_it_ended`].
+/// Returns the same errors as [`fetch_epoch_end_proof`].
 pub async fn peer_has_seen_key(
     cluster: Digest,
     epoch: Epoch,

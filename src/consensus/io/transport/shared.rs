@@ -100,7 +100,7 @@ impl PeerLinkState {
         }
     }
 
-    pub(super) fn queue(&self, frame: Bytes, class: SendPriority) {
+    pub(super) fn enqueue_frame(&self, frame: Bytes, class: SendPriority) {
         let dropped = lock(&self.outbox).push(frame, class);
         if dropped > 0 {
             lock(&self.status).dropped_frames += dropped;

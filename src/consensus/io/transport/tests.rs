@@ -11,7 +11,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::{
     INCOMING_FRAMES, Inbound, LinkInbox, LinkSender, LinkTimings, LinksConfig, LinksError, MAX_FRAME_BYTES,
-    OUTGOING_FRAMES, PeerLinks, SendError, SendPriority, ask_how_it_ended,
+    OUTGOING_FRAMES, PeerLinks, SendError, SendPriority, fetch_epoch_end_proof,
     frame::{FrameReader, Greeting, Hello, LinkFrame, ProcessId, encode_frame},
     tls,
 };
@@ -42,7 +42,8 @@ fn committee(cluster: &str, epoch: u64, replicas: u16) -> Committee {
 
 /// Returns the hello frame of a process in a two-replica committee.
 fn hello(process: u8) -> LinkFrame {
-    let (hello, process) = (Hello::of(&committee("c", 1, 2)), ProcessId::numbered(process));
+    let (hello, process) =
+        (Hello::for_committee(&committee("c", 1, 2)), ProcessId::from_repeated_byte(process));
     LinkFrame::Hello(Greeting { hello, process, met: None })
 }
 
@@ -93,7 +94,7 @@ impl LinkTestReplica {
 }
 
 impl LinkTestCluster {
-    async fn of(replicas: u16) -> Self {
+    async fn with_replicas(replicas: u16) -> Self {
         let (mut listeners, addresses) = listeners(replicas).await;
         let start = |me| {
             let listener = listeners[usize::from(me)].take().expect("each is taken once");
@@ -103,7 +104,7 @@ impl LinkTestCluster {
         Self { addresses, replicas }
     }
 
-    fn at(&mut self, number: usize) -> &mut LinkTestReplica {
+    fn replica_mut(&mut self, number: usize) -> &mut LinkTestReplica {
         self.replicas[number].as_mut().expect("it was started")
     }
 
@@ -147,16 +148,16 @@ async fn wait_for_close(stream: &mut TlsStream<TcpStream>) {
 
 #[tokio::test]
 async fn four_replicas_reach_each_other_and_measure_their_clocks() {
-    let mut cluster = LinkTestCluster::of(4).await;
+    let mut cluster = LinkTestCluster::with_replicas(4).await;
     for from in 0..4_u8 {
-        let sender = cluster.at(from.into()).sender();
+        let sender = cluster.replica_mut(from.into()).sender();
         sender.broadcast(&Bytes::from(vec![from; 1000]), SendPriority::Urgent).expect("it is short");
         sender.broadcast(&Bytes::from(vec![from; 200_000]), SendPriority::Bulk).expect("it is short");
     }
     for to in 0..4 {
         let mut received = Vec::new();
         for _ in 0..6 {
-            let Inbound { from, frame, .. } = cluster.at(to).recv().await;
+            let Inbound { from, frame, .. } = cluster.replica_mut(to).recv().await;
             assert!(frame.iter().all(|byte| u16::from(*byte) == from.as_u16()), "sent by {from}");
             received.push((from.as_u16(), frame.len()));
         }
@@ -168,7 +169,7 @@ async fn four_replicas_reach_each_other_and_measure_their_clocks() {
         assert_eq!(received, expected);
     }
     for number in 0..4 {
-        let sender = cluster.at(number).sender();
+        let sender = cluster.replica_mut(number).sender();
         wait_until(|| sender.status().peers.iter().all(|peer| peer.round_trip.is_some())).await;
         let status = sender.status();
         assert_eq!(status.peers.len(), 3);
@@ -213,13 +214,13 @@ async fn a_clock_that_is_ahead_is_seen_by_its_peer() {
 
 #[tokio::test]
 async fn an_unknown_key_is_rejected_in_the_handshake() {
-    let mut cluster = LinkTestCluster::of(2).await;
+    let mut cluster = LinkTestCluster::with_replicas(2).await;
     let stranger = SecretKey::from_seed(&[99; 32]);
     let mut stream = connect(&cluster.addresses[0], &stranger, 0).await;
     // The write may succeed, because the hello can be sent before the rejection arrives.
     let _sent = stream.write_all(&encode_frame(&hello(9))).await;
     wait_for_close(&mut stream).await;
-    let sender = cluster.at(0).sender();
+    let sender = cluster.replica_mut(0).sender();
     wait_until(|| sender.status().refused == 1).await;
     let refusal = sender.status().last_refusal.expect("there was one");
     assert!(refusal.contains(&stranger.public().id().to_string()), "{refusal}");
@@ -269,7 +270,7 @@ async fn a_cluster_or_epoch_mismatch_is_reported_on_both_sides() {
 }
 
 #[tokio::test]
-async fn a_replica_in_a_later_epoch_sends_the_ending_to_peers_and_former_members() {
+async fn a_replica_in_a_later_epoch_sends_the_epoch_end_proof_to_peers_and_former_members() {
     let (mut listeners, addresses) = listeners(3).await;
     let mut start = |me: u16, epoch, replicas: u16, past| {
         let listener = listeners[usize::from(me)].take().expect("each is taken once");
@@ -296,7 +297,7 @@ async fn a_replica_in_a_later_epoch_sends_the_ending_to_peers_and_former_members
     let cluster = Digest::of(b"c");
     let ask = async |epoch, asking, replica: u16| {
         let peer = (secret(replica).public(), addresses[usize::from(replica)].as_str());
-        ask_how_it_ended(cluster, Epoch::new(epoch), &secret(asking), peer).await
+        fetch_epoch_end_proof(cluster, Epoch::new(epoch), &secret(asking), peer).await
     };
     assert_eq!(ask(1, 2, 0).await.expect("a former member is admitted"), Some(ended));
     assert_eq!(ask(1, 2, 1).await.expect("it is a peer"), None, "this replica has no ending for the epoch");
@@ -305,19 +306,19 @@ async fn a_replica_in_a_later_epoch_sends_the_ending_to_peers_and_former_members
 
 #[tokio::test]
 async fn a_restarted_peer_is_reconnected_and_receives_the_queued_frames() {
-    let mut cluster = LinkTestCluster::of(3).await;
-    let sender = cluster.at(0).sender();
+    let mut cluster = LinkTestCluster::with_replicas(3).await;
+    let sender = cluster.replica_mut(0).sender();
     sender
         .send(replica_index(1), Bytes::from_static(b"before"), SendPriority::Urgent)
         .expect("there is a peer");
-    assert_eq!(cluster.at(1).recv().await.frame, "before");
+    assert_eq!(cluster.replica_mut(1).recv().await.frame, "before");
     cluster.replicas[1] = None;
     wait_until(|| sender.status().peers[0].sending_since.is_none()).await;
     sender
         .send(replica_index(1), Bytes::from_static(b"while away"), SendPriority::Urgent)
         .expect("there is a peer");
     cluster.restart(1).await;
-    assert_eq!(cluster.at(1).recv().await.frame, "while away");
+    assert_eq!(cluster.replica_mut(1).recv().await.frame, "while away");
     let status = sender.status();
     assert_eq!(status.peers[0].connects, 2);
     assert!(status.peers[0].last_error.is_some());
@@ -326,15 +327,15 @@ async fn a_restarted_peer_is_reconnected_and_receives_the_queued_frames() {
         (0, false),
         "a restart is not reported as a duplicate key"
     );
-    let back = cluster.at(1).sender();
+    let back = cluster.replica_mut(1).sender();
     back.send(replica_index(0), Bytes::from_static(b"back"), SendPriority::Urgent).expect("there is a peer");
-    assert_eq!(cluster.at(0).recv().await.frame, "back");
+    assert_eq!(cluster.replica_mut(0).recv().await.frame, "back");
     wait_until(|| sender.status().peers[0].receiving_since.is_some()).await;
 }
 
 #[tokio::test]
 async fn an_invalid_frame_closes_the_connection_and_is_counted() {
-    let mut cluster = LinkTestCluster::of(2).await;
+    let mut cluster = LinkTestCluster::with_replicas(2).await;
     cluster.replicas[1] = None;
     let hello = encode_frame(&hello(9));
     let too_long = u32::try_from(MAX_FRAME_BYTES + 1).expect("it fits").to_le_bytes();
@@ -344,7 +345,7 @@ async fn an_invalid_frame_closes_the_connection_and_is_counted() {
         hello.clone(),
         encode_frame(&LinkFrame::Pong { number: 1, time: now() }),
     ];
-    let sender = cluster.at(0).sender();
+    let sender = cluster.replica_mut(0).sender();
     for (count, frame) in (1..).zip(bad) {
         let mut stream = connect(&cluster.addresses[0], &secret(1), 0).await;
         stream.write_all(&hello).await.expect("it is read");
@@ -352,7 +353,7 @@ async fn an_invalid_frame_closes_the_connection_and_is_counted() {
         stream.write_all(&[good, frame].concat()).await.expect("it is read");
         wait_for_close(&mut stream).await;
         wait_until(|| sender.status().peers[0].bad_frames == count).await;
-        assert_eq!(cluster.at(0).recv().await.frame, "good");
+        assert_eq!(cluster.replica_mut(0).recv().await.frame, "good");
     }
     let mut stream = connect(&cluster.addresses[0], &secret(1), 0).await;
     stream
@@ -361,12 +362,12 @@ async fn an_invalid_frame_closes_the_connection_and_is_counted() {
         .expect("it is read");
     wait_for_close(&mut stream).await;
     wait_until(|| sender.status().peers[0].bad_frames == 5).await;
-    assert_eq!(cluster.at(0).inbox.try_recv(), None);
+    assert_eq!(cluster.replica_mut(0).inbox.try_recv(), None);
 }
 
 #[tokio::test]
 async fn a_newer_connection_of_a_peer_replaces_the_older() {
-    let mut cluster = LinkTestCluster::of(2).await;
+    let mut cluster = LinkTestCluster::with_replicas(2).await;
     cluster.replicas[1] = None;
     let hello = encode_frame(&hello(9));
     let mut streams = Vec::new();
@@ -375,7 +376,7 @@ async fn a_newer_connection_of_a_peer_replaces_the_older() {
         stream.write_all(&hello).await.expect("it is read");
         let answer = with_deadline(FrameReader::default().next(&mut stream)).await.expect("a hello comes");
         let LinkFrame::Hello(answer) = answer else { panic!("{answer:?}") };
-        assert_eq!(answer.hello, Hello::of(&committee("c", 1, 2)));
+        assert_eq!(answer.hello, Hello::for_committee(&committee("c", 1, 2)));
         // A pong shows that the connection is being served.
         stream.write_all(&encode_frame(&LinkFrame::Ping { number: 5 })).await.expect("it is read");
         let answer = with_deadline(FrameReader::default().next(&mut stream)).await.expect("a pong comes");
@@ -387,15 +388,15 @@ async fn a_newer_connection_of_a_peer_replaces_the_older() {
         .write_all(&encode_frame(&LinkFrame::Data(Bytes::from_static(b"x"))))
         .await
         .expect("it is read");
-    assert_eq!(cluster.at(0).recv().await.from, replica_index(1));
-    assert!(cluster.at(0).sender().status().peers[0].receiving_since.is_some());
+    assert_eq!(cluster.replica_mut(0).recv().await.from, replica_index(1));
+    assert!(cluster.replica_mut(0).sender().status().peers[0].receiving_since.is_some());
 }
 
 #[tokio::test]
 async fn a_process_id_that_reappears_after_another_reveals_a_duplicate_key() {
-    let mut cluster = LinkTestCluster::of(2).await;
+    let mut cluster = LinkTestCluster::with_replicas(2).await;
     cluster.replicas[1] = None;
-    let sender = cluster.at(0).sender();
+    let sender = cluster.replica_mut(0).sender();
     // Reconnects and a restart (7, then 8) are normal. When 7 connects again after 8, both must be running.
     let mut before = None;
     for (process, returned) in [(7, 0), (7, 0), (8, 0), (8, 0), (7, 1), (7, 1), (8, 2)] {
@@ -406,15 +407,15 @@ async fn a_process_id_that_reappears_after_another_reveals_a_duplicate_key() {
         if before.is_some() {
             assert_eq!(answer.met, before, "the response names the previous process");
         }
-        before = Some(ProcessId::numbered(process));
+        before = Some(ProcessId::from_repeated_byte(process));
         assert_eq!(sender.status().peers[0].returned_processes, returned, "process {process}");
     }
 }
 
 #[tokio::test]
 async fn a_duplicate_key_is_reported_to_both_processes() {
-    let mut cluster = LinkTestCluster::of(2).await;
-    let (peer, first) = (cluster.at(0).sender(), cluster.at(1).sender());
+    let mut cluster = LinkTestCluster::with_replicas(2).await;
+    let (peer, first) = (cluster.replica_mut(0).sender(), cluster.replica_mut(1).sender());
     wait_until(|| first.status().peers[0].connects > 0).await;
     // Start a second process with the same key. No peer dials it, but it dials out like the first.
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
@@ -429,8 +430,8 @@ async fn a_duplicate_key_is_reported_to_both_processes() {
 
 #[tokio::test]
 async fn a_replica_that_does_not_read_does_not_delay_other_peers() {
-    let mut cluster = LinkTestCluster::of(3).await;
-    let sender = cluster.at(0).sender();
+    let mut cluster = LinkTestCluster::with_replicas(3).await;
+    let sender = cluster.replica_mut(0).sender();
     let large = Bytes::from(vec![1; 1_000_000]);
     for _ in 0..200 {
         sender.send(replica_index(1), large.clone(), SendPriority::Urgent).expect("there is a peer");
@@ -439,7 +440,7 @@ async fn a_replica_that_does_not_read_does_not_delay_other_peers() {
         sender
             .send(replica_index(2), Bytes::from(vec![index]), SendPriority::Urgent)
             .expect("there is a peer");
-        assert_eq!(cluster.at(2).recv().await.frame[..], [index]);
+        assert_eq!(cluster.replica_mut(2).recv().await.frame[..], [index]);
     }
     let peer = sender.status().peers[0].clone();
     assert!(peer.dropped_frames > 0 && peer.queued_bytes > 0, "{peer:?}");
@@ -447,20 +448,20 @@ async fn a_replica_that_does_not_read_does_not_delay_other_peers() {
 
 #[tokio::test]
 async fn a_flood_from_one_peer_does_not_delay_a_vote_from_another() {
-    let mut cluster = LinkTestCluster::of(3).await;
-    let (flooding, voting) = (cluster.at(1).sender(), cluster.at(2).sender());
+    let mut cluster = LinkTestCluster::with_replicas(3).await;
+    let (flooding, voting) = (cluster.replica_mut(1).sender(), cluster.replica_mut(2).sender());
     for _ in 0..OUTGOING_FRAMES {
         flooding
             .send(replica_index(0), Bytes::from_static(b"flood"), SendPriority::Urgent)
             .expect("there is a peer");
     }
-    let reading = cluster.at(0).sender();
+    let reading = cluster.replica_mut(0).sender();
     wait_until(|| reading.status().peers[0].waiting_frames == INCOMING_FRAMES).await;
     voting
         .send(replica_index(0), Bytes::from_static(b"vote"), SendPriority::Urgent)
         .expect("there is a peer");
     wait_until(|| reading.status().peers[1].waiting_frames == 1).await;
-    let first = [cluster.at(0).recv().await, cluster.at(0).recv().await];
+    let first = [cluster.replica_mut(0).recv().await, cluster.replica_mut(0).recv().await];
     assert!(first.iter().any(|inbound| inbound.frame == "vote"), "{first:?}");
 }
 
@@ -592,8 +593,8 @@ async fn a_full_queue_drops_its_oldest_frames() {
 
 #[tokio::test]
 async fn an_undeliverable_frame_is_rejected_immediately() {
-    let mut cluster = LinkTestCluster::of(2).await;
-    let sender = cluster.at(0).sender();
+    let mut cluster = LinkTestCluster::with_replicas(2).await;
+    let sender = cluster.replica_mut(0).sender();
     for to in [0, 2] {
         let refused = sender.send(replica_index(to), Bytes::new(), SendPriority::Urgent);
         assert_eq!(refused, Err(SendError::NoSuchPeer(replica_index(to))));
@@ -604,7 +605,7 @@ async fn an_undeliverable_frame_is_rejected_immediately() {
     sender
         .broadcast(&Bytes::from(vec![0; bytes - 1]), SendPriority::Bulk)
         .expect("the limit itself is allowed");
-    assert_eq!(cluster.at(1).recv().await.frame.len(), bytes - 1);
+    assert_eq!(cluster.replica_mut(1).recv().await.frame.len(), bytes - 1);
 }
 
 #[tokio::test]

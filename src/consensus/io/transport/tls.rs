@@ -36,7 +36,7 @@ pub(super) fn acceptor(secret: &SecretKey, peers: Vec<PublicKey>) -> Result<TlsA
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(Arc::new(PinnedKeys(peers)))
-        .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(certified(secret))));
+        .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(build_certified_key(secret))));
     config.send_tls13_tickets = 0;
     config.session_storage = Arc::new(NoServerSessionStorage {});
     Ok(TlsAcceptor::from(Arc::new(config)))
@@ -48,7 +48,9 @@ pub(super) fn connector(secret: &SecretKey, peer: PublicKey) -> Result<TlsConnec
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(PinnedKeys(vec![peer])))
-        .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(certified(secret))));
+        .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(build_certified_key(
+            secret,
+        ))));
     config.resumption = Resumption::disabled();
     config.enable_sni = false;
     Ok(TlsConnector::from(Arc::new(config)))
@@ -61,24 +63,24 @@ pub(super) fn server_name() -> ServerName<'static> {
 
 /// Returns the peer's public key from a completed handshake.
 pub(super) fn peer_key(certificates: Option<&[CertificateDer<'_>]>) -> Option<PublicKey> {
-    key_of(certificates?.first()?).ok()
+    parse_public_key(certificates?.first()?).ok()
 }
 
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-fn certified(secret: &SecretKey) -> Arc<CertifiedKey> {
+fn build_certified_key(secret: &SecretKey) -> Arc<CertifiedKey> {
     let key = TlsSigningKey(secret.clone());
-    let shown = CertificateDer::from(spki(&secret.public()));
+    let shown = CertificateDer::from(encode_spki(&secret.public()));
     Arc::new(CertifiedKey::new(vec![shown], Arc::new(key)))
 }
 
-fn spki(key: &PublicKey) -> Vec<u8> {
+fn encode_spki(key: &PublicKey) -> Vec<u8> {
     [SPKI_PREFIX.as_slice(), &key.to_bytes()].concat()
 }
 
-fn key_of(shown: &CertificateDer<'_>) -> Result<PublicKey, rustls::Error> {
+fn parse_public_key(shown: &CertificateDer<'_>) -> Result<PublicKey, rustls::Error> {
     shown
         .strip_prefix(&SPKI_PREFIX)
         .and_then(|key| PublicKey::from_bytes(key.try_into().ok()?).ok())
@@ -95,7 +97,7 @@ impl SigningKey for TlsSigningKey {
     }
 
     fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {
-        Some(spki(&self.0.public()).into())
+        Some(encode_spki(&self.0.public()).into())
     }
 
     fn algorithm(&self) -> SignatureAlgorithm {
@@ -121,7 +123,7 @@ struct PinnedKeys(Vec<PublicKey>);
 
 impl PinnedKeys {
     fn check_key(&self, shown: &CertificateDer<'_>) -> Result<(), rustls::Error> {
-        let key = key_of(shown)?;
+        let key = parse_public_key(shown)?;
         if self.0.contains(&key) {
             Ok(())
         } else {
@@ -139,7 +141,7 @@ impl PinnedKeys {
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         let signature = signed.signature().try_into().map(Signature::from_bytes);
         match (signed.scheme, signature) {
-            (SignatureScheme::ED25519, Ok(signature)) => key_of(shown)?
+            (SignatureScheme::ED25519, Ok(signature)) => parse_public_key(shown)?
                 .verify(message, &signature)
                 .map(|()| HandshakeSignatureValid::assertion())
                 .map_err(|_| CertificateError::BadSignature.into()),
@@ -148,7 +150,7 @@ impl PinnedKeys {
     }
 }
 
-fn no_tls12() -> rustls::Error {
+fn tls12_unsupported_error() -> rustls::Error {
     PeerIncompatible::Tls12NotOfferedOrEnabled.into()
 }
 
@@ -170,7 +172,7 @@ impl ServerCertVerifier for PinnedKeys {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(no_tls12())
+        Err(tls12_unsupported_error())
     }
 
     fn verify_tls13_signature(
@@ -211,7 +213,7 @@ impl ClientCertVerifier for PinnedKeys {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(no_tls12())
+        Err(tls12_unsupported_error())
     }
 
     fn verify_tls13_signature(

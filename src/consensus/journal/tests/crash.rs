@@ -11,8 +11,8 @@ use quorate_disk::{
 };
 use quorate_types::Digest;
 
-const FIRST: &str = "0000000000000001.journal";
-const SECOND: &str = "0000000000000002.journal";
+const FIRST_SEGMENT_FILE: &str = "0000000000000001.journal";
+const SECOND_SEGMENT_FILE: &str = "0000000000000002.journal";
 
 /// Writes a journal with `entries` entries and syncs after every `batch` entries. The remainder stays
 /// unsynced.
@@ -54,15 +54,15 @@ fn the_fast_hash_is_opt_in_and_both_checksum_modes_detect_corruption() {
         if sealing == 2 {
             journal.use_checksums();
         }
-        let (begins, large) = (disk.bytes(FIRST).len(), vec![7; 20_000]);
+        let (begins, large) = (disk.bytes(FIRST_SEGMENT_FILE).len(), vec![7; 20_000]);
         let location = journal.append(1, &large).expect("the disk works");
-        let whole = disk.bytes(FIRST);
+        let whole = disk.bytes(FIRST_SEGMENT_FILE);
         assert!(whole[begins..].starts_with(&[b'Q', b'r', b'J', sealing]));
         assert_eq!(open(disk.copy(), config(SEGMENT_BYTES)).expect("the journal is intact").1, [(1, large)]);
         for index in (begins..whole.len()).step_by(97) {
             let mut damaged = whole.clone();
             damaged[index] ^= 1;
-            disk.put(FIRST, damaged);
+            disk.put(FIRST_SEGMENT_FILE, damaged);
             assert!(journal.read(location).is_err(), "byte {index}");
         }
     }
@@ -88,9 +88,9 @@ fn an_entry_is_read_back_by_its_location() {
     let added = journal.append(1, &[1; 900]).expect("the disk works");
     assert_eq!(journal.read(locations[3]), Ok(entry(4)));
     assert_eq!(journal.read(added), Ok((1, vec![1; 900])));
-    let mut bytes = disk.bytes(FIRST);
+    let mut bytes = disk.bytes(FIRST_SEGMENT_FILE);
     bytes[400] ^= 1;
-    disk.put(FIRST, bytes);
+    disk.put(FIRST_SEGMENT_FILE, bytes);
     let damaged = locations.iter().filter(|location| journal.read(**location).is_err()).count();
     assert_eq!(damaged, 1);
 }
@@ -100,7 +100,7 @@ fn synced_entries_survive_every_torn_write() {
     for (entries, segment_bytes) in [(11, SEGMENT_BYTES), (11, 700), (1, SEGMENT_BYTES), (3, 200)] {
         let (disk, all) = write_journal(entries, 4, config(segment_bytes));
         let last = disk.segments().pop().expect("there is a segment");
-        let unsynced = disk.unsynced(&last);
+        let unsynced = disk.unsynced_byte_count(&last);
         let prefixes = (0..=unsynced).map(UnsyncedDataLoss::Prefix);
         let zeroed = (0..unsynced).flat_map(|from| {
             (from..unsynced).step_by(13).map(move |to| UnsyncedDataLoss::Zeroed { from, to: to + 1 })
@@ -209,33 +209,33 @@ fn a_record_removed_from_the_middle_is_detected() {
     let mut locations = Vec::new();
     Journal::open(disk.copy(), config(SEGMENT_BYTES), |entry| locations.push(entry.location))
         .expect("the journal is intact");
-    let mut bytes = disk.bytes(FIRST);
+    let mut bytes = disk.bytes(FIRST_SEGMENT_FILE);
     let at = |index: usize| usize::try_from(locations[index].offset).expect("the offset fits in a usize");
     bytes.drain(at(1)..at(2));
-    disk.put(FIRST, bytes);
+    disk.put(FIRST_SEGMENT_FILE, bytes);
     let error = open(disk, config(SEGMENT_BYTES)).expect_err("record 3 proves that there was a record 2");
     let damage = JournalDamage::Record { sequence: 2 };
     let offset = locations[1].offset;
-    assert_eq!(error, JournalOpenError::Damaged { file: FIRST.to_owned(), offset, damage });
+    assert_eq!(error, JournalOpenError::Damaged { file: FIRST_SEGMENT_FILE.to_owned(), offset, damage });
 }
 
 #[test]
 fn a_corruption_error_includes_the_file_the_offset_and_the_remedy() {
     let (disk, _) = write_journal(3, 1, config(SEGMENT_BYTES));
-    let mut bytes = disk.bytes(FIRST);
+    let mut bytes = disk.bytes(FIRST_SEGMENT_FILE);
     bytes[150] ^= 0x80;
-    disk.put(FIRST, bytes);
+    disk.put(FIRST_SEGMENT_FILE, bytes);
     let error = open(disk, config(SEGMENT_BYTES)).expect_err("record 1 is damaged, 2 and 3 follow");
     assert_eq!(
         error,
         JournalOpenError::Damaged {
-            file: FIRST.to_owned(),
+            file: FIRST_SEGMENT_FILE.to_owned(),
             offset: 148,
             damage: JournalDamage::Record { sequence: 1 }
         }
     );
     let text = error.to_string();
-    for part in [FIRST, "byte 148", "must not sign", "new key"] {
+    for part in [FIRST_SEGMENT_FILE, "byte 148", "must not sign", "new key"] {
         assert!(text.contains(part), "{text}");
     }
 }
@@ -244,15 +244,15 @@ fn a_corruption_error_includes_the_file_the_offset_and_the_remedy() {
 fn a_missing_segment_is_refused() {
     let (disk, _) = write_journal(30, 1, config(500));
     let gone = disk.copy();
-    gone.delete(SECOND);
+    gone.delete(SECOND_SEGMENT_FILE);
     let damage = JournalDamage::MissingSegment { segment: 2 };
     let error = open(gone, config(500)).expect_err("a segment is missing");
-    assert_eq!(error, JournalOpenError::Damaged { file: SECOND.to_owned(), offset: 0, damage });
+    assert_eq!(error, JournalOpenError::Damaged { file: SECOND_SEGMENT_FILE.to_owned(), offset: 0, damage });
     let swapped = disk.copy();
-    swapped.put(SECOND, disk.bytes(FIRST));
+    swapped.put(SECOND_SEGMENT_FILE, disk.bytes(FIRST_SEGMENT_FILE));
     let error = open(swapped, config(500)).expect_err("segment 2 was replaced with a copy of segment 1");
     let damage = JournalDamage::Discontinuous;
-    assert_eq!(error, JournalOpenError::Damaged { file: SECOND.to_owned(), offset: 0, damage });
+    assert_eq!(error, JournalOpenError::Damaged { file: SECOND_SEGMENT_FILE.to_owned(), offset: 0, damage });
 }
 
 /// Appends entries, and removes old segments before every eighth entry. Returns the number of durable entries
@@ -359,7 +359,7 @@ fn a_failed_removal_is_retried_and_the_journal_remains_usable() {
 #[test]
 fn a_used_directory_without_records_is_not_treated_as_a_new_journal() {
     let (disk, entries) = write_journal(3, 3, config(SEGMENT_BYTES));
-    let whole = disk.bytes(FIRST);
+    let whole = disk.bytes(FIRST_SEGMENT_FILE);
     let mut flipped = whole.clone();
     flipped[150] ^= 1;
     for (what, bytes) in [
@@ -370,8 +370,8 @@ fn a_used_directory_without_records_is_not_treated_as_a_new_journal() {
     ] {
         let disk = disk.copy();
         match bytes {
-            Some(bytes) => disk.put(FIRST, bytes),
-            None => disk.delete(FIRST),
+            Some(bytes) => disk.put(FIRST_SEGMENT_FILE, bytes),
+            None => disk.delete(FIRST_SEGMENT_FILE),
         }
         let before = disk.segments().iter().map(|name| disk.bytes(name)).collect::<Vec<_>>();
         let refused = open(disk.clone(), config(SEGMENT_BYTES)).expect_err(what);
@@ -446,13 +446,13 @@ fn another_replicas_journal_is_refused() {
 #[test]
 fn an_unknown_format_version_is_rejected_and_reported() {
     let (disk, _) = write_journal(2, 1, config(SEGMENT_BYTES));
-    let mut bytes = disk.bytes(FIRST);
+    let mut bytes = disk.bytes(FIRST_SEGMENT_FILE);
     bytes[16] = 2;
     let check = Digest::of(&bytes[..132]);
     bytes[132..148].copy_from_slice(&check.as_bytes()[..16]);
-    disk.put(FIRST, bytes);
+    disk.put(FIRST_SEGMENT_FILE, bytes);
     let error = open(disk, config(SEGMENT_BYTES)).expect_err("version 2 is unknown");
-    assert_eq!(error, JournalOpenError::Version { file: FIRST.to_owned(), version: 2 });
+    assert_eq!(error, JournalOpenError::Version { file: FIRST_SEGMENT_FILE.to_owned(), version: 2 });
 }
 
 #[test]
@@ -463,7 +463,7 @@ fn after_a_failed_write_or_sync_nothing_succeeds() {
         let location = journal.append(1, b"first").expect("the disk works");
         disk.fail_after(fails_after);
         let failed = journal.append(2, b"second").and_then(|_| journal.sync());
-        let full = JournalError::Failed(DiskError::Full { name: FIRST.to_owned() });
+        let full = JournalError::Failed(DiskError::Full { name: FIRST_SEGMENT_FILE.to_owned() });
         assert_eq!(failed, Err(full.clone()), "the operation that fails");
         assert_eq!(journal.sync(), Err(full.clone()), "a sync fails even though the disk works again");
         assert_eq!(journal.append(3, b"third").err(), Some(full.clone()));
@@ -488,7 +488,7 @@ fn forged_records_inside_a_payload_are_ignored() {
     // header claims that everything was durable. Then our write is torn.
     let forger = JournalConfig { salt: Salt::new([0; 16]), ..config(SEGMENT_BYTES) };
     let (forged, _) = write_journal(9, 1, forger);
-    let forged = forged.bytes(FIRST);
+    let forged = forged.bytes(FIRST_SEGMENT_FILE);
     let disk = MemoryDisk::default();
     let (mut journal, ..) = open(disk.clone(), config(SEGMENT_BYTES)).expect("a new journal");
     journal.append(1, b"before").expect("the disk works");

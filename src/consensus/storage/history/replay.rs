@@ -95,7 +95,7 @@ impl HistoryReplay {
         }
     }
 
-    pub(super) fn entry(&mut self, entry: &JournalEntry<'_>) -> Result<(), HistoryOpenError> {
+    pub(super) fn replay_entry(&mut self, entry: &JournalEntry<'_>) -> Result<(), HistoryOpenError> {
         if self.is_pruned.is_none() {
             self.needs_checkpoint = entry.location.segment() > 1;
             self.is_pruned = Some(self.needs_checkpoint);
@@ -109,7 +109,7 @@ impl HistoryReplay {
             RECORD if !self.needs_checkpoint => {
                 let record = borsh::from_slice(entry.payload).map_err(|_| HistoryOpenError::UnknownEntry)?;
                 self.archive.index_record(&record, entry.location);
-                match self.recovery.record(record) {
+                match self.recovery.replay_record(record) {
                     // Earlier releases could refer to a block that only existed in a removed segment. A later
                     // checkpoint record contains everything that is needed.
                     Err(missing @ RecoveryError::MissingBlock(_)) if self.is_pruned == Some(true) => {
@@ -185,7 +185,7 @@ impl HistoryReplay {
             blocks: restated,
             safety,
         })?;
-        let proofs = ProofTree::of(leaves);
+        let proofs = ProofTree::from_leaves(leaves);
         self.checkpoint_records.push_back(StoredCheckpointRecord {
             segment,
             checkpoint,

@@ -129,7 +129,7 @@ impl SoloReplica {
                     self.apply(&committed.block, seen);
                     let note = note(self.height.number());
                     self.notes.push(note.clone());
-                    self.history.note(&note).map_err(|_| SimulatedDiskFailure)?;
+                    self.history.append_note(&note).map_err(|_| SimulatedDiskFailure)?;
                     self.needs_sync = true;
                     self.sync()?;
                     if self.height.number().is_multiple_of(INTERVAL) {
@@ -139,7 +139,9 @@ impl SoloReplica {
                 Output::Stable { checkpoint, restated, reload } => {
                     assert!(!reload, "the local state matches the certified state");
                     let began = self.disk.operations();
-                    self.history.stable(checkpoint, &restated).map_err(|_| SimulatedDiskFailure)?;
+                    self.history
+                        .write_stable_checkpoint(checkpoint, &restated)
+                        .map_err(|_| SimulatedDiskFailure)?;
                     seen.checkpoint_writes.push(began..self.disk.operations());
                 }
                 Output::Evidence(_)
@@ -153,7 +155,7 @@ impl SoloReplica {
     }
 
     fn take_snapshot(&mut self, seen: &mut ObservedHistory) {
-        let snapshot = StateSnapshot::cut(&self.state, 16).expect("small");
+        let snapshot = StateSnapshot::with_chunk_size(&self.state, 16).expect("small");
         seen.states.insert(self.height, snapshot.id());
         let first = self.notes.len().saturating_sub(NOTES_PER_CHECKPOINT);
         self.notes.drain(..first);
@@ -198,7 +200,7 @@ fn a_crash_while_writing_or_pruning_checkpoint_records_loses_nothing() {
         "{:?}",
         whole.checkpoint_writes
     );
-    assert_eq!(replica.history.kept().bases, 2);
+    assert_eq!(replica.history.retention_stats().bases, 2);
     // The first checkpoint record removes nothing, the second removes the start of the journal, and the third
     // removes an older checkpoint record.
     let points =
@@ -214,7 +216,7 @@ fn a_crash_while_writing_or_pruning_checkpoint_records_loses_nothing() {
             let replica = run(&disk, &mut seen, 24..30)
                 .unwrap_or_else(|_| panic!("after {fails_after} operations, {torn} kept"));
             assert!(replica.height >= newest.next(), "after {fails_after} operations");
-            assert!(replica.history.kept().bases <= 2);
+            assert!(replica.history.retention_stats().bases <= 2);
             drop(replica);
             disk.crash(UnsyncedDataLoss::Prefix(0));
             let again = SoloReplica::open(&disk, &mut seen);
@@ -255,11 +257,11 @@ fn a_reference_to_a_removed_block_is_rejected_unless_a_checkpoint_record_follows
 fn retained_data_does_not_grow_with_the_number_of_blocks() {
     let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
     let mut replica = run(&disk, &mut seen, 0..40).expect("the disk works");
-    let early = replica.history.kept();
+    let early = replica.history.retention_stats();
     for number in 40..400 {
         replica.submit(number, &mut seen).expect("the disk works");
     }
-    let HistoryStats { blocks, bases, held: _, notes, segments } = replica.history.kept();
+    let HistoryStats { blocks, bases, held: _, notes, segments } = replica.history.retention_stats();
     let interval = usize::try_from(INTERVAL).expect("small");
     assert!(blocks <= 3 * interval && bases == 2, "{blocks} blocks, {bases} checkpoint records");
     assert!(notes <= NOTES_PER_CHECKPOINT + 2 * interval, "{notes} notes");
@@ -293,15 +295,15 @@ fn blocks_that_the_application_needs_are_retained_up_to_the_limit() {
     let past = 17 + INTERVAL * (MAX_KEPT_CHECKPOINTS as u64 + 2);
     for number in 17..past {
         replica.submit(number, &mut seen).expect("the disk works");
-        assert!(replica.history.kept().bases <= MAX_KEPT_CHECKPOINTS);
+        assert!(replica.history.retention_stats().bases <= MAX_KEPT_CHECKPOINTS);
     }
     assert!(readable(&replica, 5).is_err(), "needed blocks are pruned once the limit is exceeded");
-    assert_eq!(replica.history.kept().bases, MAX_KEPT_CHECKPOINTS);
+    assert_eq!(replica.history.retention_stats().bases, MAX_KEPT_CHECKPOINTS);
     for number in past..past + 10 {
         replica.history.keep_above(replica.height);
         replica.submit(number, &mut seen).expect("the disk works");
     }
-    assert_eq!(replica.history.kept().bases, 2, "applied blocks are pruned");
+    assert_eq!(replica.history.retention_stats().bases, 2, "applied blocks are pruned");
 }
 
 #[test]
@@ -311,12 +313,12 @@ fn a_request_for_pruned_blocks_is_answered_with_a_checkpoint() {
     let newest = *seen.states.keys().next_back().expect("a checkpoint");
     let older = Height::new(newest.number() - INTERVAL);
     let request = |above: Height| BlockRequest { target: Digest::ZERO, target_height: replica.height, above };
-    let Ok(PeerAnswer::Gone(gone)) = replica.history.answer(&request(Height::ZERO)) else {
+    let Ok(PeerAnswer::Gone(gone)) = replica.history.answer_block_request(&request(Height::ZERO)) else {
         panic!("the first blocks should have been pruned")
     };
     assert_eq!(gone.checkpoint.height(), newest);
     assert_eq!(gone.asked, CatchUpRequest::Blocks(request(Height::ZERO)));
-    assert!(matches!(replica.history.answer(&request(older)), Ok(PeerAnswer::Blocks(_))));
+    assert!(matches!(replica.history.answer_block_request(&request(older)), Ok(PeerAnswer::Blocks(_))));
     for (asked, given) in [(newest, newest), (replica.height, newest), (older, older), (Height::ZERO, older)]
     {
         let base = replica
@@ -340,7 +342,7 @@ fn reloading_a_checkpoint_returns_its_state_and_discards_staged_snapshots() {
         .expect("a checkpoint was taken");
     // Stage a later checkpoint that has no certificate yet.
     let above = Height::new(height.number() + INTERVAL);
-    let named = StateSnapshot::of(b"named before").expect("small");
+    let named = StateSnapshot::from_bytes(b"named before").expect("small");
     replica.history.stage_snapshot(above, named, Vec::new());
     assert_eq!(
         replica.history.reload(above).expect("the disk works"),
@@ -359,10 +361,10 @@ fn a_checkpoint_record_is_only_written_for_the_certified_state() {
     let (mut history, ..) =
         ConsensusHistory::open(disk, journal(SEGMENT_BYTES), config()).expect("a new journal");
     let height = base.checkpoint.height();
-    history.stage_snapshot(height, StateSnapshot::of(b"another").expect("small"), Vec::new());
-    assert!(!history.stable(base.checkpoint.clone(), &restated).expect("the disk works"));
+    history.stage_snapshot(height, StateSnapshot::from_bytes(b"another").expect("small"), Vec::new());
+    assert!(!history.write_stable_checkpoint(base.checkpoint.clone(), &restated).expect("the disk works"));
     history.stage_snapshot(height, base.snapshot.clone(), Vec::new());
-    assert!(history.stable(base.checkpoint, &restated).expect("the disk works"));
+    assert!(history.write_stable_checkpoint(base.checkpoint, &restated).expect("the disk works"));
 }
 
 #[test]
@@ -376,7 +378,10 @@ fn a_snapshot_is_retained_up_to_a_limit_while_a_peer_downloads_it() {
         .expect("a checkpoint record exists");
     let (height, root) = (taken.checkpoint.height(), taken.checkpoint.checkpoint().state.root());
     let ask = |replica: &mut SoloReplica| {
-        replica.history.chunks(&ChunkRequest { height, root, first: 0 }).expect("the disk works")
+        replica
+            .history
+            .answer_chunk_request(&ChunkRequest { height, root, first: 0 })
+            .expect("the disk works")
     };
     let mut number = 20;
     let mut next_checkpoint = |replica: &mut SoloReplica| {
@@ -385,7 +390,7 @@ fn a_snapshot_is_retained_up_to_a_limit_while_a_peer_downloads_it() {
             replica.submit(number, &mut seen).expect("the disk works");
             number += 1;
         }
-        replica.history.kept()
+        replica.history.retention_stats()
     };
     for held in 1..=MAX_CHECKPOINTS_WHILE_SENT - 2 {
         assert!(matches!(ask(&mut replica), PeerAnswer::Chunks(_)), "{held} checkpoints later");
@@ -403,7 +408,11 @@ fn a_snapshot_is_retained_up_to_a_limit_while_a_peer_downloads_it() {
     assert_eq!(gone.asked, CatchUpRequest::Chunks(ChunkRequest { height, root, first: 0 }));
     assert!(gone.checkpoint.height() > height);
     next_checkpoint(&mut replica);
-    assert_eq!(replica.history.kept().bases, 2, "a snapshot that no peer downloads is pruned immediately");
+    assert_eq!(
+        replica.history.retention_stats().bases,
+        2,
+        "a snapshot that no peer downloads is pruned immediately"
+    );
 }
 
 #[test]
@@ -427,7 +436,7 @@ fn a_journal_without_its_first_segments_needs_a_complete_checkpoint_record() {
     let (mut history, ..) =
         ConsensusHistory::open(disk.clone(), journal(300), config()).expect("a new journal");
     for height in 1..20 {
-        history.note(&note(height)).expect("the disk works");
+        history.append_note(&note(height)).expect("the disk works");
     }
     drop(history);
     disk.delete(&disk.segments()[0]);
@@ -443,13 +452,17 @@ fn a_replica_keeps_running_if_segment_removal_fails_and_retries_later() {
     let (times, error) = replica.history.failed_removals().expect("there was something to remove");
     assert!(*times > 3, "each checkpoint should retry the removal: {times}");
     assert!(error.to_string().contains("0000000000000001.journal"), "{error}");
-    let kept = replica.history.kept();
+    let kept = replica.history.retention_stats();
     assert_eq!(kept.bases, 2);
     disk.set_removals_fail(false);
     for number in 30..40 {
         replica.submit(number, &mut seen).expect("the disk works");
     }
-    assert!(replica.history.kept().segments < kept.segments, "{:?} after {kept:?}", replica.history.kept());
+    assert!(
+        replica.history.retention_stats().segments < kept.segments,
+        "{:?} after {kept:?}",
+        replica.history.retention_stats()
+    );
     assert!(!disk.names().contains(&"0000000000000001.journal".to_owned()));
     drop(replica);
     assert!(SoloReplica::open(&disk, &mut seen).is_ok());
@@ -495,7 +508,7 @@ fn installing_a_peer_snapshot_is_atomic_under_crashes_and_keeps_all_notes() {
             let (mut history, ..) = ConsensusHistory::open(disk.clone(), journal(SEGMENT_BYTES), config())
                 .expect("a new journal");
             for height in 1..=3 {
-                history.note(&note(height)).expect("the disk works");
+                history.append_note(&note(height)).expect("the disk works");
             }
             history.sync().expect("the disk works");
             disk.fail_after(fails_after);
@@ -552,7 +565,7 @@ fn a_checkpoint_record_never_lowers_the_signed_view_and_later_records_override_i
 /// A `Forgotten` record marks a view in which a signed message is missing from the journal. It is pruned with
 /// the old segments, so the checkpoint record must preserve it.
 #[test]
-fn a_checkpoint_record_preserves_the_forgotten_view() {
+fn a_checkpoint_record_preserves_the_lost_journal_marker() {
     let disk = MemoryDisk::default();
     let (mut history, ..) =
         ConsensusHistory::open(disk.clone(), journal(SEGMENT_BYTES), config()).expect("a new journal");
@@ -601,13 +614,13 @@ fn a_note_written_after_two_staged_snapshots_is_kept_in_either_checkpoint_record
             ConsensusHistory::open(disk.clone(), journal(SEGMENT_BYTES), config()).expect("a new journal");
         history.install(given.checkpoint.clone(), &given.snapshot, &restated).expect("the disk works");
         let (first, second) = (given.checkpoint.height(), given.checkpoint.height().next());
-        history.note(&note(1)).expect("the disk works");
+        history.append_note(&note(1)).expect("the disk works");
         history.stage_snapshot(first, given.snapshot.clone(), vec![note(0), note(1)]);
-        history.note(&note(2)).expect("the disk works");
+        history.append_note(&note(2)).expect("the disk works");
         history.stage_snapshot(second, given.snapshot.clone(), vec![note(2)]);
-        history.note(&note(3)).expect("the disk works");
-        assert_eq!(history.stable(given.checkpoint.clone(), &restated), Ok(true));
-        history.note(&note(4)).expect("the disk works");
+        history.append_note(&note(3)).expect("the disk works");
+        assert_eq!(history.write_stable_checkpoint(given.checkpoint.clone(), &restated), Ok(true));
+        history.append_note(&note(4)).expect("the disk works");
         let mut expected: Vec<_> = (0..=4).map(note).collect();
         if second_follows {
             // Do what `stable` does when a certificate for that height arrives.

@@ -2,7 +2,7 @@
 //! through to the plans.
 
 use super::{DagFleetFixture, EXAMPLE, NONE, genesis};
-use crate::tests::cycle_of;
+use crate::tests::cycle_for_genesis;
 use quorate_documents::{
     fixtures::{agent_key, operator_keys, replica_keys},
     genesis::Genesis,
@@ -27,7 +27,7 @@ fn id(dag: &str) -> TargetId {
     TargetId::new(format!("airflow/dag/{dag}")).expect("a valid name")
 }
 
-fn paused(dag: &str) -> [String; 1] {
+fn expected_pause_plan(dag: &str) -> [String; 1] {
     [format!("{} paused", id(dag))]
 }
 
@@ -61,7 +61,7 @@ impl DagFleetFixture {
         let (cluster, known) = (self.cluster.committee.cluster(), self.cluster.outputs[0].changes.len());
         let report =
             StateReport { v: 1, cluster, at: observation.at, targets: [(id(dag), observation)].into() };
-        self.order(ControlCommand::StateReport { envelope: report.sign(key).to_json() });
+        self.commit_command(ControlCommand::StateReport { envelope: report.sign(key).to_json() });
         let name = |change: &FoldChange| {
             if let FoldChange::Target { fact, .. } = change { (&**fact).into() } else { "refused" }
         };
@@ -75,7 +75,7 @@ impl DagFleetFixture {
 
     fn resume(&mut self, operator: usize, dag: &str) {
         let seen = [(operator_keys()[operator].public().id(), 0)].into();
-        self.request(
+        self.commit_operator_request(
             &[operator],
             OperatorAction::Resume { targets: TargetSelection::These([id(dag)].into()), seen },
         );
@@ -85,12 +85,15 @@ impl DagFleetFixture {
     /// that are logged.
     fn keep_failing(&mut self, dags: &[&str], windows: u64) -> Vec<String> {
         let failures: Vec<_> = dags.iter().map(|dag| (*dag, 3)).collect();
-        (0..windows).map(|_| self.fail(&failures)).find(|plans| !plans.is_empty()).unwrap_or_default()
+        (0..windows)
+            .map(|_| self.run_window_with_failures(&failures))
+            .find(|plans| !plans.is_empty())
+            .unwrap_or_default()
     }
 
     fn restart(&mut self, created: &Genesis) {
         for index in 0..4 {
-            let mut restarted = cycle_of(created, &self.cluster.committee, index);
+            let mut restarted = cycle_for_genesis(created, &self.cluster.committee, index);
             restarted.install(&self.cluster.cycles[3].snapshot()).expect("it is this cluster's");
             self.cluster.cycles[usize::from(index)] = restarted;
         }
@@ -99,21 +102,21 @@ impl DagFleetFixture {
 
 #[test]
 fn planning_starts_from_the_observed_state_and_only_a_later_change_starts_the_cooldown() {
-    let mut fleet = DagFleetFixture::of(&genesis(EXAMPLE, "a b"));
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(EXAMPLE, "a b"));
     assert_eq!([fleet.observe("a", PAUSED), fleet.observe("b", RUNNING)], [["observed"], ["observed"]]);
     assert_eq!(fleet.observe("b", RUNNING), NONE);
-    assert_eq!(fleet.fail(&[("a", 3), ("b", 3)]), paused("b"));
+    assert_eq!(fleet.run_window_with_failures(&[("a", 3), ("b", 3)]), expected_pause_plan("b"));
     assert_eq!(fleet.observe("a", RUNNING), ["changed_by_hand"]);
     assert_eq!(fleet.keep_failing(&["a"], 6), NONE);
-    assert_eq!(fleet.keep_failing(&["a"], 1), paused("a"));
+    assert_eq!(fleet.keep_failing(&["a"], 1), expected_pause_plan("a"));
 }
 
 #[test]
 fn an_observation_counts_only_if_it_is_fresh_signed_by_a_bound_key_and_newer_than_the_receipt() {
-    let mut fleet = DagFleetFixture::of(&genesis(EXAMPLE, "a"));
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(EXAMPLE, "a"));
     let before_the_plan = fleet.observation("a", RUNNING);
     assert_eq!(fleet.report("a", before_the_plan, &replica_keys()[0]), ["refused"]);
-    assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
+    assert_eq!(fleet.run_window_with_failures(&[("a", 3)]), expected_pause_plan("a"));
     let fresh = fleet.observation("a", RUNNING);
     for old in [
         TargetObservation { seq: CycleNumber::ZERO, ..fresh },
@@ -123,36 +126,41 @@ fn an_observation_counts_only_if_it_is_fresh_signed_by_a_bound_key_and_newer_tha
     }
     fleet.run_idle_windows(13);
     assert_eq!(fleet.report("a", fresh, &agent_key()), ["refused"]);
-    let mut earlier_rules = DagFleetFixture::of(&Genesis { rules: Rules::Two, ..genesis(EXAMPLE, "a") });
+    let mut earlier_rules =
+        DagFleetFixture::from_genesis(&Genesis { rules: Rules::Two, ..genesis(EXAMPLE, "a") });
     assert_eq!(earlier_rules.observe("a", PAUSED), ["refused"]);
 }
 
 #[test]
 fn reaching_the_desired_state_of_an_unanswered_plan_is_not_a_manual_change() {
-    let mut fleet = DagFleetFixture::of(&genesis(EXAMPLE, "a"));
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(EXAMPLE, "a"));
     fleet.observe("a", RUNNING);
     fleet.is_agent_down = true;
-    assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
+    assert_eq!(fleet.run_window_with_failures(&[("a", 3)]), expected_pause_plan("a"));
     assert_eq!(fleet.observe("a", PAUSED), ["observed"]);
 }
 
 #[test]
 fn a_dag_that_a_person_has_resumed_is_paused_again_only_for_new_failures() {
-    let mut fleet = DagFleetFixture::of(&genesis(&short_cooldown_policy(""), "a"));
-    assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
-    assert_eq!(fleet.fail(&[("a", 4)]), NONE, "tasks that were already running still fail");
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(&short_cooldown_policy(""), "a"));
+    assert_eq!(fleet.run_window_with_failures(&[("a", 3)]), expected_pause_plan("a"));
+    assert_eq!(
+        fleet.run_window_with_failures(&[("a", 4)]),
+        NONE,
+        "tasks that were already running still fail"
+    );
     fleet.observe("a", RUNNING);
     fleet.run_idle_windows(9);
-    assert_eq!(fleet.fail(&[("a", 2)]), NONE);
-    assert_eq!(fleet.fail(&[("a", 1)]), paused("a"));
+    assert_eq!(fleet.run_window_with_failures(&[("a", 2)]), NONE);
+    assert_eq!(fleet.run_window_with_failures(&[("a", 1)]), expected_pause_plan("a"));
 }
 
 #[test]
 fn a_pause_stays_although_more_tasks_fail_after_it() {
     let policy = short_cooldown_policy("").replace("\"30m\"", "\"1m\"");
     for (rules, expected) in [(Rules::Two, &["airflow/dag/a running"][..]), (Rules::Three, &[])] {
-        let mut fleet = DagFleetFixture::of(&Genesis { rules, ..genesis(&policy, "a") });
-        assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
+        let mut fleet = DagFleetFixture::from_genesis(&Genesis { rules, ..genesis(&policy, "a") });
+        assert_eq!(fleet.run_window_with_failures(&[("a", 3)]), expected_pause_plan("a"));
         assert_eq!(fleet.keep_failing(&["a"], 15), expected, "{rules}");
     }
 }
@@ -160,7 +168,7 @@ fn a_pause_stays_although_more_tasks_fail_after_it() {
 #[test]
 fn only_a_policy_that_opts_in_undoes_a_manual_pause() {
     for (keys, expected) in [("", &[][..]), ("undo_manual_pause = true", &["airflow/dag/a running"])] {
-        let mut fleet = DagFleetFixture::of(&genesis(
+        let mut fleet = DagFleetFixture::from_genesis(&genesis(
             &short_cooldown_policy(keys).replace("pause = true\ncool", "resume = true\ncool"),
             "a",
         ));
@@ -175,7 +183,7 @@ fn a_target_that_was_paused_before_it_was_added_stays_paused() {
     let mut created =
         genesis(&short_cooldown_policy("").replace("pause = true\ncool", "resume = true\ncool"), "a");
     created.targets[0].kind = TargetKind::Switch { initially_paused: true };
-    let mut fleet = DagFleetFixture::of(&created);
+    let mut fleet = DagFleetFixture::from_genesis(&created);
     assert_eq!(fleet.keep_failing(&["a"], 2), NONE);
     fleet.observe("a", PAUSED);
     assert_eq!(fleet.keep_failing(&["a"], 9), NONE);
@@ -184,103 +192,108 @@ fn a_target_that_was_paused_before_it_was_added_stays_paused() {
 #[test]
 fn a_target_that_keeps_being_reset_gets_no_plan_until_its_owner_resumes_it() {
     let created = genesis(&short_cooldown_policy(""), "a");
-    let mut fleet = DagFleetFixture::of(&created);
+    let mut fleet = DagFleetFixture::from_genesis(&created);
     for _ in 0..3 {
-        assert_eq!(fleet.keep_failing(&["a"], 9), paused("a"));
+        assert_eq!(fleet.keep_failing(&["a"], 9), expected_pause_plan("a"));
         fleet.observe("a", RUNNING);
     }
     fleet.restart(&created);
     fleet.resume(1, "a");
     assert_eq!(fleet.keep_failing(&["a"], 9), NONE);
     fleet.resume(0, "a");
-    assert_eq!(fleet.keep_failing(&["a"], 1), paused("a"));
+    assert_eq!(fleet.keep_failing(&["a"], 1), expected_pause_plan("a"));
 }
 
 #[test]
-fn a_plan_between_two_resets_does_not_restart_their_count() {
-    let mut fleet = DagFleetFixture::of(&genesis(&short_cooldown_policy(""), "a"));
+fn a_plan_between_two_manual_resets_does_not_clear_the_reset_count() {
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(&short_cooldown_policy(""), "a"));
     for resets in 1..=2 {
-        assert_eq!(fleet.keep_failing(&["a"], 9), paused("a"));
+        assert_eq!(fleet.keep_failing(&["a"], 9), expected_pause_plan("a"));
         fleet.observe("a", RUNNING);
         fleet.is_agent_down = true;
-        assert_eq!(fleet.keep_failing(&["a"], 9), paused("a"));
+        assert_eq!(fleet.keep_failing(&["a"], 9), expected_pause_plan("a"));
         fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Refused { why: Refusal::Precondition });
         fleet.is_agent_down = false;
-        assert_eq!(fleet.state().belief(0).map(|belief| belief.restraints.resets), Some(resets));
+        assert_eq!(fleet.state().target_view(0).map(|belief| belief.restraints.resets), Some(resets));
     }
 }
 
 #[test]
 fn a_template_halts_when_people_undo_three_of_its_plans() {
     let created = genesis(EXAMPLE, "a b c d e");
-    let mut fleet = DagFleetFixture::of(&created);
+    let mut fleet = DagFleetFixture::from_genesis(&created);
     assert_eq!(fleet.keep_failing(&["a", "b", "c"], 1).len(), 3);
     fleet.observe("a", RUNNING);
     fleet.observe("b", RUNNING);
-    assert_eq!(fleet.keep_failing(&["d"], 1), paused("d"));
+    assert_eq!(fleet.keep_failing(&["d"], 1), expected_pause_plan("d"));
     fleet.observe("c", RUNNING);
     assert_eq!(fleet.keep_failing(&["e"], 2), NONE);
     fleet.restart(&created);
-    assert_eq!(Vec::from_iter(fleet.state().halts().keys()), ["keeps-failing"]);
+    assert_eq!(Vec::from_iter(fleet.state().halted_templates().keys()), ["keeps-failing"]);
     fleet.resume(0, "b");
-    assert_eq!(fleet.keep_failing(&["e"], 1), paused("e"));
+    assert_eq!(fleet.keep_failing(&["e"], 1), expected_pause_plan("e"));
 }
 
 #[test]
-fn an_unanswered_plan_keeps_its_slot_until_a_head_has_put_it_on_hold() {
+fn a_plan_without_a_receipt_counts_as_in_flight_until_a_head_puts_it_on_hold() {
     let policy =
         short_cooldown_policy("changing_at_once = 0.1\nverify_within = '1m'").replace("\"30m\"", "\"1m\"");
-    let mut fleet = DagFleetFixture::of(&genesis(&policy, "a b c"));
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(&policy, "a b c"));
     fleet.is_agent_down = true;
     let mut planned = Vec::new();
     for _ in 0..30 {
         planned.extend(fleet.keep_failing(&["a", "b", "c"], 1));
         let state = fleet.state();
         let is_valid = |index: &usize| {
-            state.unreported(*index).is_some()
+            state.plan_without_receipt(*index).is_some()
                 && state.operations().target(*index).is_some_and(|it| it.mode() == Mode::Act)
         };
         assert!((0..3).filter(is_valid).count() <= 1);
     }
     planned.dedup();
-    assert_eq!(planned[..3], [paused("a"), paused("b"), paused("c")].concat());
+    assert_eq!(
+        planned[..3],
+        [expected_pause_plan("a"), expected_pause_plan("b"), expected_pause_plan("c")].concat()
+    );
 }
 
 #[test]
 fn a_withdrawn_plan_is_reissued_as_soon_as_its_agent_is_back() {
-    let mut fleet = DagFleetFixture::of(&genesis(&(EXAMPLE.to_owned() + "changing_at_once = 0.1"), "a"));
+    let mut fleet =
+        DagFleetFixture::from_genesis(&genesis(&(EXAMPLE.to_owned() + "changing_at_once = 0.1"), "a"));
     fleet.is_agent_down = true;
-    assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
+    assert_eq!(fleet.run_window_with_failures(&[("a", 3)]), expected_pause_plan("a"));
     fleet.run_idle_windows(15);
     assert_eq!(fleet.state().operations().target(0).map(TargetControls::mode), Some(Mode::Hold));
     fleet.observe("a", RUNNING);
-    assert_eq!(fleet.fail(&[]), paused("a"));
+    assert_eq!(fleet.run_window_with_failures(&[]), expected_pause_plan("a"));
 }
 
 #[test]
-fn a_withdrawn_plan_that_had_been_applied_keeps_its_slot_and_its_receipt_makes_it_valid() {
-    let mut fleet = DagFleetFixture::of(&genesis(&(EXAMPLE.to_owned() + "changing_at_once = 0.1"), "a b"));
+fn a_withdrawn_plan_that_was_applied_counts_as_in_flight_and_its_receipt_reinstates_it() {
+    let mut fleet =
+        DagFleetFixture::from_genesis(&genesis(&(EXAMPLE.to_owned() + "changing_at_once = 0.1"), "a b"));
     fleet.is_agent_down = true;
-    assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
+    assert_eq!(fleet.run_window_with_failures(&[("a", 3)]), expected_pause_plan("a"));
     fleet.run_idle_windows(15);
     let logged = fleet.newest_plan("a").issued_at;
     assert_eq!(fleet.observe("a", PAUSED), ["observed"]);
     let counts_from = fleet.state().target(0).map(|target| target.recent_plans[0].at);
     assert!(counts_from >= Some(logged.plus(Millis::from_secs(150))));
     assert!(fleet.observe("a", PAUSED).is_empty());
-    assert_eq!(fleet.fail(&[("b", 3)]), NONE);
+    assert_eq!(fleet.run_window_with_failures(&[("b", 3)]), NONE);
     fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Applied {});
     assert_eq!(fleet.state().operations().target(0).map(TargetControls::mode), Some(Mode::Act));
 }
 
 #[test]
 fn a_target_that_cannot_be_changed_backs_off_for_longer_each_time() {
-    let mut fleet = DagFleetFixture::of(&genesis(&short_cooldown_policy(""), "a"));
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(&short_cooldown_policy(""), "a"));
     fleet.is_agent_down = true;
     for seconds in [60, 120, 240] {
-        assert_eq!(fleet.keep_failing(&["a"], 14), paused("a"));
+        assert_eq!(fleet.keep_failing(&["a"], 14), expected_pause_plan("a"));
         fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Refused { why: Refusal::TargetFailed });
-        let until = fleet.state().belief(0).and_then(|belief| belief.restraints.backoff_until);
+        let until = fleet.state().target_view(0).and_then(|belief| belief.restraints.backoff_until);
         assert_eq!(until, fleet.state().now().map(|now| now.plus(Millis::from_secs(seconds))));
     }
     assert_eq!(fleet.keep_failing(&["a"], 14), NONE);
@@ -288,9 +301,9 @@ fn a_target_that_cannot_be_changed_backs_off_for_longer_each_time() {
 
 #[test]
 fn the_cooldown_of_a_plan_that_is_applied_late_starts_when_it_is_applied() {
-    let mut fleet = DagFleetFixture::of(&genesis(EXAMPLE, "a"));
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(EXAMPLE, "a"));
     fleet.is_agent_down = true;
-    assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
+    assert_eq!(fleet.run_window_with_failures(&[("a", 3)]), expected_pause_plan("a"));
     fleet.run_idle_windows(4);
     let counts_from =
         |fleet: &DagFleetFixture| fleet.state().target(0).map(|target| target.recent_plans[0].at);

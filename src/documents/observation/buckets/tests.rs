@@ -5,8 +5,8 @@ use proptest::prelude::*;
 use super::{Buckets, BucketsError, MAX_BUCKETS, MAX_REPORTED_BUCKETS};
 use quorate_types::Quantity;
 
-fn positive(scale: i64, offset: i64, counts: &[u64]) -> Result<Buckets, BucketsError> {
-    Buckets::of_counts(scale, 0, (0, &[]), (offset, counts))
+fn positive_buckets(scale: i64, offset: i64, counts: &[u64]) -> Result<Buckets, BucketsError> {
+    Buckets::from_exponential_counts(scale, 0, (0, &[]), (offset, counts))
 }
 
 fn assert_near(value: Option<Quantity>, expected: f64, share: f64) {
@@ -15,48 +15,53 @@ fn assert_near(value: Option<Quantity>, expected: f64, share: f64) {
 }
 
 /// Builds the buckets that a client using this scale would send for these values.
-fn of_values(scale: i8, values: &[f64]) -> Buckets {
+fn buckets_from_values(scale: i8, values: &[f64]) -> Buckets {
     let one = |value: &f64| {
         let size = if *value == 0.0 { 1.0 } else { value.abs() };
         let index = size.log2() * f64::from(1 << scale);
         #[expect(clippy::cast_possible_truncation, reason = "small numbers of a test")]
         let index = index.ceil() as i64 - 1;
         let side = |is: bool| (index, if is { &[1][..] } else { &[] });
-        Buckets::of_counts(scale.into(), u64::from(*value == 0.0), side(*value < 0.0), side(*value > 0.0))
-            .expect("it is a bucket")
+        Buckets::from_exponential_counts(
+            scale.into(),
+            u64::from(*value == 0.0),
+            side(*value < 0.0),
+            side(*value > 0.0),
+        )
+        .expect("it is a bucket")
     };
     values.iter().map(one).fold(Buckets::default(), |all, one| all.plus(&one))
 }
 
 #[test]
-fn one_value_at_the_finest_scale_reads_as_itself() {
-    let buckets = positive(20, 5_654_254, &[1]).expect("SDKs send this for one value of 42");
+fn the_quantile_of_a_single_value_at_the_finest_scale_is_that_value() {
+    let buckets = positive_buckets(20, 5_654_254, &[1]).expect("SDKs send this for one value of 42");
     assert_near(buckets.quantile(500), 42.0, 1e-5);
-    assert_near(buckets.at_most(0).quantile(1_000), 2.0_f64.powi(97), 0.5);
+    assert_near(buckets.limit_buckets(0).quantile(1_000), 2.0_f64.powi(97), 0.5);
 }
 
 #[test]
 fn out_of_range_buckets_are_rejected_without_overflow() {
     let table = [
-        (positive(20, i64::MAX, &[1, 1]), BucketsError::Index),
-        (positive(-10, i64::MIN, &[0, 1]), BucketsError::Index),
-        (positive(0, 2_000, &[1]), BucketsError::Index),
-        (positive(20, i64::from(i32::MAX), &[1]), BucketsError::Index),
-        (positive(21, 0, &[1]), BucketsError::Scale),
-        (positive(i64::MAX, 0, &[1]), BucketsError::Scale),
-        (positive(-11, 0, &[1]), BucketsError::Scale),
-        (positive(0, 0, &[1; 20_000]), BucketsError::Index),
-        (Buckets::of_bounds(&[1.0, 1.0], &[1, 1, 1]), BucketsError::Bounds),
-        (Buckets::of_bounds(&[1.0, f64::NAN], &[1, 1, 1]), BucketsError::Bounds),
+        (positive_buckets(20, i64::MAX, &[1, 1]), BucketsError::Index),
+        (positive_buckets(-10, i64::MIN, &[0, 1]), BucketsError::Index),
+        (positive_buckets(0, 2_000, &[1]), BucketsError::Index),
+        (positive_buckets(20, i64::from(i32::MAX), &[1]), BucketsError::Index),
+        (positive_buckets(21, 0, &[1]), BucketsError::Scale),
+        (positive_buckets(i64::MAX, 0, &[1]), BucketsError::Scale),
+        (positive_buckets(-11, 0, &[1]), BucketsError::Scale),
+        (positive_buckets(0, 0, &[1; 20_000]), BucketsError::Index),
+        (Buckets::approximate_from_bounds(&[1.0, 1.0], &[1, 1, 1]), BucketsError::Bounds),
+        (Buckets::approximate_from_bounds(&[1.0, f64::NAN], &[1, 1, 1]), BucketsError::Bounds),
     ];
     for (index, (buckets, error)) in table.into_iter().enumerate() {
         assert_eq!(buckets, Err(error), "{index}");
     }
     // The index of an empty bucket is ignored, even if it is out of range.
-    assert_eq!(positive(20, i64::MAX, &[0, 0]), Ok(Buckets::default()));
-    let full = positive(-10, 0, &[u64::MAX]).expect("it is a bucket");
+    assert_eq!(positive_buckets(20, i64::MAX, &[0, 0]), Ok(Buckets::default()));
+    let full = positive_buckets(-10, 0, &[u64::MAX]).expect("it is a bucket");
     assert_near(full.plus(&full).quantile(999), 1e29, 1e-9);
-    let tiny = positive(20, -1_100 << 20, &[3]).expect("it is a bucket");
+    let tiny = positive_buckets(20, -1_100 << 20, &[3]).expect("it is a bucket");
     assert_eq!(tiny.quantile(500), Some(Quantity::ZERO));
 }
 
@@ -64,7 +69,7 @@ fn out_of_range_buckets_are_rejected_without_overflow() {
 fn a_quantile_of_explicit_buckets_is_the_upper_bound_capped_at_the_last_bound() {
     let bounds = [-4.0, 0.0, 0.1, 50.0, 1_000.0];
     let counts = [1, 1, 2, 4, 1, 1];
-    let buckets = Buckets::of_bounds(&bounds, &counts).expect("the bounds rise");
+    let buckets = Buckets::approximate_from_bounds(&bounds, &counts).expect("the bounds rise");
     let width = 0.003;
     for (thousandths, expected) in
         [(100, -4.0), (200, 0.0), (400, 0.1), (500, 50.0), (800, 50.0), (900, 1_000.0), (1_000, 1_000.0)]
@@ -72,28 +77,28 @@ fn a_quantile_of_explicit_buckets_is_the_upper_bound_capped_at_the_last_bound() 
         assert_near(buckets.quantile(thousandths), expected, width);
     }
     // A power of two is the upper bound of a bucket, not the start of the next one.
-    let exact = Buckets::of_bounds(&[64.0], &[1, 0]).expect("the bounds rise");
+    let exact = Buckets::approximate_from_bounds(&[64.0], &[1, 0]).expect("the bounds rise");
     assert_eq!(exact.quantile(500), Some(Quantity::from_i64(64)));
-    let huge = Buckets::of_bounds(&[1e30, 1.5e300], &[1, 1, 1]).expect("the bounds rise");
+    let huge = Buckets::approximate_from_bounds(&[1e30, 1.5e300], &[1, 1, 1]).expect("the bounds rise");
     assert_near(huge.quantile(500), 1e29, 1e-9);
-    assert!(Buckets::of_bounds(&[], &[5]).is_ok_and(|buckets| buckets.is_empty()));
+    assert!(Buckets::approximate_from_bounds(&[], &[5]).is_ok_and(|buckets| buckets.is_empty()));
     assert_eq!(Buckets::default().quantile(500), None);
 }
 
 #[test]
 fn too_many_buckets_become_wider_and_lose_no_value() {
-    let buckets = positive(5, -2_000, &[1; 4_000]).expect("they are buckets");
+    let buckets = positive_buckets(5, -2_000, &[1; 4_000]).expect("they are buckets");
     assert!(buckets.bucket_count() <= MAX_BUCKETS);
     assert_near(buckets.quantile(1_000), 2.0_f64.powi(2_000 / 32), 1.0);
-    let reported = buckets.at_most(MAX_REPORTED_BUCKETS);
+    let reported = buckets.limit_buckets(MAX_REPORTED_BUCKETS);
     assert!(reported.bucket_count() <= MAX_REPORTED_BUCKETS);
     let count: u64 = reported.positive.iter().map(|(_, count)| count).sum();
     assert_eq!(count, 4_000);
 }
 
 #[test]
-fn buckets_that_break_the_invariant_cannot_be_read() {
-    let good = positive(3, 10, &[1, 2]).expect("they are buckets");
+fn invalid_buckets_cannot_be_decoded() {
+    let good = positive_buckets(3, 10, &[1, 2]).expect("they are buckets");
     let bytes = borsh::to_vec(&good).expect("memory can be written");
     assert_eq!(borsh::from_slice::<Buckets>(&bytes).expect("the bytes were just encoded"), good);
     for buckets in [
@@ -121,7 +126,7 @@ proptest! {
         thousandths in 1_u64..=1_000,
         scale in 0_i8..=6,
     ) {
-        let quantile = of_values(scale, &values).at_most(usize::MAX).quantile(thousandths);
+        let quantile = buckets_from_values(scale, &values).limit_buckets(usize::MAX).quantile(thousandths);
         values.sort_by(f64::total_cmp);
         let rank = (values.len() * usize::try_from(thousandths).expect("small")).div_ceil(1_000);
         let truth = values[rank - 1];
@@ -137,12 +142,12 @@ proptest! {
         groups in prop::collection::vec((0_i8..=12, any_values()), 1..6),
         most in 2_usize..40,
     ) {
-        let parts: Vec<Buckets> = groups.iter().map(|(scale, values)| of_values(*scale, values)).collect();
-        let add = |all: Buckets, part: &Buckets| all.plus(part).at_most(most);
+        let parts: Vec<Buckets> = groups.iter().map(|(scale, values)| buckets_from_values(*scale, values)).collect();
+        let add = |all: Buckets, part: &Buckets| all.plus(part).limit_buckets(most);
         let forward = parts.iter().fold(Buckets::default(), add);
         let backward = parts.iter().rev().fold(Buckets::default(), add);
         prop_assert_eq!(&forward, &backward);
-        let at_once = parts.iter().fold(Buckets::default(), |all, part| all.plus(part)).at_most(most);
+        let at_once = parts.iter().fold(Buckets::default(), |all, part| all.plus(part)).limit_buckets(most);
         prop_assert_eq!(forward, at_once);
     }
 
@@ -152,9 +157,9 @@ proptest! {
         after in any_values(),
         scales in (0_i8..=6, 0_i8..=6),
     ) {
-        let (before, after) = (of_values(scales.0, &before), of_values(scales.1, &after));
+        let (before, after) = (buckets_from_values(scales.0, &before), buckets_from_values(scales.1, &after));
         let all = before.plus(&after);
-        let since = all.risen_since(&before);
+        let since = all.increase_since(&before);
         prop_assert_eq!(since.quantile(1_000).is_some(), true);
         let count = |buckets: &Buckets| {
             let sides = buckets.negative.iter().chain(&buckets.positive);
@@ -178,7 +183,7 @@ mod exact {
         values.iter().for_each(|value| counts[bounds.partition_point(|bound| bound < value)] += 1);
         let extreme =
             |pick: fn(f64, f64) -> f64| values.iter().copied().reduce(pick).filter(|_| has_extremes);
-        let buckets = Buckets::of_explicit_bounds(bounds, &counts).expect("the bounds rise");
+        let buckets = Buckets::from_explicit_bounds(bounds, &counts).expect("the bounds rise");
         buckets.with_extremes(values.len() as u64, extreme(f64::min), extreme(f64::max))
     }
 
@@ -206,8 +211,8 @@ mod exact {
     #[test]
     fn changed_bounds_make_the_difference_of_cumulative_histograms_empty() {
         let (before, after) = (histogram(&[5.0], &[1.0], false), histogram(&[5.0], &[1.0, 7.0], false));
-        assert_eq!(p90(&after.risen_since(&before), 1), "more than 5");
-        assert!(histogram(&[6.0], &[1.0, 7.0], false).risen_since(&before).is_empty());
+        assert_eq!(p90(&after.increase_since(&before), 1), "more than 5");
+        assert!(histogram(&[6.0], &[1.0, 7.0], false).increase_since(&before).is_empty());
     }
 
     proptest! {

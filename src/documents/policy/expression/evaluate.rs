@@ -35,7 +35,7 @@ impl Truth {
     /// Converts a policy's finding, or the lack of one, to whether its symptom is present. Returns `None` if
     /// that is unknown.
     #[must_use]
-    pub fn of_finding(finding: Option<&Finding>) -> Option<Self> {
+    pub fn from_finding(finding: Option<&Finding>) -> Option<Self> {
         match finding.map(|finding| finding.symptom.certainty()) {
             None => Some(Self::None),
             Some(Certainty::Proven) => Some(Self::Every),
@@ -52,7 +52,7 @@ impl Truth {
         }
     }
 
-    const fn proven(every: bool, none: bool) -> Self {
+    const fn from_always_or_never(every: bool, none: bool) -> Self {
         match (every, none) {
             (true, _) => Self::Every,
             (false, true) => Self::None,
@@ -75,7 +75,7 @@ impl Expression {
         let mut values: Vec<StepValue> = Vec::with_capacity(self.steps.len());
         let mut operands: Vec<StepValue> = Vec::new();
         for (at, step) in self.steps.iter().enumerate() {
-            let taken = operands.split_off(operands.len().saturating_sub(step.operands()));
+            let taken = operands.split_off(operands.len().saturating_sub(step.operand_count()));
             let value = match step {
                 ExpressionStep::Number(number) => Some(StepValue::Number(ValueRange::exactly(*number))),
                 ExpressionStep::Input(input) => {
@@ -98,7 +98,7 @@ impl Expression {
                 | ExpressionStep::Min(_)
                 | ExpressionStep::Max(_)
                 | ExpressionStep::Compare(_) => {
-                    first_unknown(&taken).or_else(|| evaluate_numeric(step, &numbers(&taken)))
+                    first_unknown(&taken).or_else(|| evaluate_numeric(step, &numeric_operands(&taken)))
                 }
             };
             let value = value.unwrap_or(StepValue::Unknown(at));
@@ -119,7 +119,7 @@ fn first_unknown(operands: &[StepValue]) -> Option<StepValue> {
     operands.iter().copied().find(|operand| matches!(operand, StepValue::Unknown(_)))
 }
 
-fn numbers(operands: &[StepValue]) -> Vec<ValueRange> {
+fn numeric_operands(operands: &[StepValue]) -> Vec<ValueRange> {
     let number = |operand: &StepValue| match operand {
         StepValue::Number(number) => Some(*number),
         StepValue::Condition(_) | StepValue::Unknown(_) => None,
@@ -164,8 +164,8 @@ fn evaluate_numeric(step: &ExpressionStep, numbers: &[ValueRange]) -> Option<Ste
         (ExpressionStep::Subtract, [one, other]) => one.minus(*other),
         (ExpressionStep::Multiply, [one, other]) => one.times(*other),
         (ExpressionStep::Divide, [one, other]) => one.divided_by(*other),
-        (ExpressionStep::Min(_), numbers) => numbers.iter().copied().reduce(ValueRange::smaller),
-        (ExpressionStep::Max(_), numbers) => numbers.iter().copied().reduce(ValueRange::larger),
+        (ExpressionStep::Min(_), numbers) => numbers.iter().copied().reduce(ValueRange::interval_min),
+        (ExpressionStep::Max(_), numbers) => numbers.iter().copied().reduce(ValueRange::interval_max),
         (ExpressionStep::Compare(comparison), [one, other]) => {
             return Some(StepValue::Condition(compare(*comparison, *one, *other)));
         }
@@ -176,11 +176,11 @@ fn evaluate_numeric(step: &ExpressionStep, numbers: &[ValueRange]) -> Option<Ste
 
 fn compare(comparison: Comparison, one: ValueRange, other: ValueRange) -> Truth {
     let less = |one: ValueRange, other: ValueRange| {
-        Truth::proven(one.high() < other.low(), one.low() >= other.high())
+        Truth::from_always_or_never(one.high() < other.low(), one.low() >= other.high())
     };
     let equal = |one: ValueRange, other: ValueRange| {
         let is_point = one.low() == one.high() && one == other;
-        Truth::proven(is_point, one.high() < other.low() || other.high() < one.low())
+        Truth::from_always_or_never(is_point, one.high() < other.low() || other.high() < one.low())
     };
     match comparison {
         Comparison::Less => less(one, other),
@@ -189,5 +189,14 @@ fn compare(comparison: Comparison, one: ValueRange, other: ValueRange) -> Truth 
         Comparison::AtLeast => less(one, other).not(),
         Comparison::Equal => equal(one, other),
         Comparison::Unequal => equal(one, other).not(),
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Truth {
+    #[must_use]
+    pub fn of_finding(finding: Option<&Finding>) -> Option<Self> {
+        Self::from_finding(finding)
     }
 }

@@ -27,7 +27,7 @@ impl From<Interval> for ValueRange {
     }
 }
 
-const UNIT: i128 = Quantity::ONE.as_nanos();
+const NANOS_PER_UNIT: i128 = Quantity::ONE.as_nanos();
 
 impl ValueRange {
     /// Returns the range that contains only `number`.
@@ -58,24 +58,24 @@ impl ValueRange {
         Self { low: Quantity::from_nanos(low), high: Quantity::from_nanos(high) }
     }
 
-    const fn ends(self) -> (i128, i128) {
+    const fn bounds_in_nanos(self) -> (i128, i128) {
         (self.low.as_nanos(), self.high.as_nanos())
     }
 
     pub(super) fn negated(self) -> Option<Self> {
-        let (low, high) = self.ends();
+        let (low, high) = self.bounds_in_nanos();
         Some(Self::from_nanos(high.checked_neg()?, low.checked_neg()?))
     }
 
     pub(super) fn absolute(self) -> Option<Self> {
-        let (low, high) = self.ends();
+        let (low, high) = self.bounds_in_nanos();
         let (one, other) = (low.checked_abs()?, high.checked_abs()?);
         let nearest = if low <= 0 && high >= 0 { 0 } else { one.min(other) };
         Some(Self::from_nanos(nearest, one.max(other)))
     }
 
     pub(super) fn plus(self, other: Self) -> Option<Self> {
-        let ((low, high), (other_low, other_high)) = (self.ends(), other.ends());
+        let ((low, high), (other_low, other_high)) = (self.bounds_in_nanos(), other.bounds_in_nanos());
         Some(Self::from_nanos(low.checked_add(other_low)?, high.checked_add(other_high)?))
     }
 
@@ -87,31 +87,37 @@ impl ValueRange {
         self.apply_at_corners(other, |one, other| {
             // Multiplying by the integer part of one factor is exact. Only the product with the fractional
             // part is rounded.
-            let (whole, rest) = (one / UNIT, one % UNIT);
+            let (whole, rest) = (one / NANOS_PER_UNIT, one % NANOS_PER_UNIT);
             let rest = rest.checked_mul(other)?;
             let whole = whole.checked_mul(other)?;
-            Some((whole.checked_add(floor(rest, UNIT)?)?, whole.checked_add(ceiling(rest, UNIT)?)?))
+            Some((
+                whole.checked_add(divide_rounding_down(rest, NANOS_PER_UNIT)?)?,
+                whole.checked_add(divide_rounding_up(rest, NANOS_PER_UNIT)?)?,
+            ))
         })
     }
 
     /// Divides by `other`. Returns `None` if the divisor may be zero.
     pub(super) fn divided_by(self, other: Self) -> Option<Self> {
-        let (low, high) = other.ends();
+        let (low, high) = other.bounds_in_nanos();
         if low <= 0 && high >= 0 {
             return None;
         }
         self.apply_at_corners(other, |one, other| {
-            let whole = one.checked_div(other)?.checked_mul(UNIT)?;
-            let rest = one.checked_rem(other)?.checked_mul(UNIT)?;
-            Some((whole.checked_add(floor(rest, other)?)?, whole.checked_add(ceiling(rest, other)?)?))
+            let whole = one.checked_div(other)?.checked_mul(NANOS_PER_UNIT)?;
+            let rest = one.checked_rem(other)?.checked_mul(NANOS_PER_UNIT)?;
+            Some((
+                whole.checked_add(divide_rounding_down(rest, other)?)?,
+                whole.checked_add(divide_rounding_up(rest, other)?)?,
+            ))
         })
     }
 
-    pub(super) fn smaller(self, other: Self) -> Self {
+    pub(super) fn interval_min(self, other: Self) -> Self {
         Self { low: self.low.min(other.low), high: self.high.min(other.high) }
     }
 
-    pub(super) fn larger(self, other: Self) -> Self {
+    pub(super) fn interval_max(self, other: Self) -> Self {
         Self { low: self.low.max(other.low), high: self.high.max(other.high) }
     }
 
@@ -123,7 +129,7 @@ impl ValueRange {
     /// Applies a binary operation whose minimum and maximum occur at the endpoints of the two ranges. `of`
     /// takes one endpoint of each range, and returns the result rounded down and rounded up.
     fn apply_at_corners(self, other: Self, of: impl Fn(i128, i128) -> Option<(i128, i128)>) -> Option<Self> {
-        let ((low, high), (other_low, other_high)) = (self.ends(), other.ends());
+        let ((low, high), (other_low, other_high)) = (self.bounds_in_nanos(), other.bounds_in_nanos());
         let mut range: Option<(i128, i128)> = None;
         for (one, other) in [(low, other_low), (low, other_high), (high, other_low), (high, other_high)] {
             let (down, up) = of(one, other)?;
@@ -133,13 +139,13 @@ impl ValueRange {
     }
 }
 
-fn floor(number: i128, divisor: i128) -> Option<i128> {
+fn divide_rounding_down(number: i128, divisor: i128) -> Option<i128> {
     let (quotient, rest) = (number.checked_div(divisor)?, number.checked_rem(divisor)?);
     let is_above = rest != 0 && (rest < 0) != (divisor < 0);
     quotient.checked_sub(i128::from(is_above))
 }
 
-fn ceiling(number: i128, divisor: i128) -> Option<i128> {
+fn divide_rounding_up(number: i128, divisor: i128) -> Option<i128> {
     let (quotient, rest) = (number.checked_div(divisor)?, number.checked_rem(divisor)?);
     let is_below = rest != 0 && (rest < 0) == (divisor < 0);
     quotient.checked_add(i128::from(is_below))

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::{Comparison, Expression, ExpressionStep};
 use quorate_types::Quantity;
 
-pub(super) fn whole(number: i64) -> Quantity {
+pub(super) fn integer_quantity(number: i64) -> Quantity {
     Quantity::from_i64(number)
 }
 
@@ -79,7 +79,7 @@ pub fn any_expression() -> impl Strategy<Value = Expression> {
     let reads = |input| {
         vec![
             ExpressionStep::Input(input),
-            ExpressionStep::Number(whole(3)),
+            ExpressionStep::Number(integer_quantity(3)),
             ExpressionStep::Compare(Comparison::AtLeast),
         ]
     };

@@ -5,12 +5,12 @@ use proptest::prelude::*;
 
 use super::{
     Comparison, Expression, ExpressionStep, StepValue, Truth, ValueRange,
-    testing::{any_expression, names, whole},
+    testing::{any_expression, integer_quantity, names},
 };
 use quorate_types::Quantity;
 
-fn between(low: i64, high: i64) -> Option<ValueRange> {
-    Some(ValueRange::between(whole(low), whole(high)))
+fn range_between(low: i64, high: i64) -> Option<ValueRange> {
+    Some(ValueRange::between(integer_quantity(low), integer_quantity(high)))
 }
 
 /// Builds the expression `backlog > 20 && done / started < 0.5 && !found('silent')`.
@@ -18,7 +18,7 @@ fn starvation_expression() -> Expression {
     let half = Quantity::from_nanos(500_000_000);
     let steps = vec![
         ExpressionStep::Input(0),
-        ExpressionStep::Number(whole(20)),
+        ExpressionStep::Number(integer_quantity(20)),
         ExpressionStep::Compare(Comparison::More),
         ExpressionStep::Input(1),
         ExpressionStep::Input(2),
@@ -37,48 +37,63 @@ fn a_condition_is_true_for_all_some_or_no_values() {
     let (every, some, none) = (Truth::Every, Truth::Some, Truth::None);
     let condition = StepValue::Condition;
     let rows = [
-        ("all parts hold", [between(37, 40), between(1, 2), between(9, 9)], Some(none), condition(every)),
+        (
+            "all parts hold",
+            [range_between(37, 40), range_between(1, 2), range_between(9, 9)],
+            Some(none),
+            condition(every),
+        ),
         (
             "one part is true for some values",
-            [between(15, 40), between(1, 2), between(9, 9)],
+            [range_between(15, 40), range_between(1, 2), range_between(9, 9)],
             Some(none),
             condition(some),
         ),
         (
             "the ratio check is true for some values",
-            [between(37, 40), between(4, 5), between(9, 9)],
+            [range_between(37, 40), range_between(4, 5), range_between(9, 9)],
             Some(none),
             condition(some),
         ),
-        ("one part is false", [between(20, 20), between(1, 2), between(9, 9)], Some(none), condition(none)),
+        (
+            "one part is false",
+            [range_between(20, 20), range_between(1, 2), range_between(9, 9)],
+            Some(none),
+            condition(none),
+        ),
         (
             "another policy found it",
-            [between(37, 40), between(1, 2), between(9, 9)],
+            [range_between(37, 40), range_between(1, 2), range_between(9, 9)],
             Some(every),
             condition(none),
         ),
         (
             "the other policy's finding is disputed",
-            [between(37, 40), between(1, 2), between(9, 9)],
+            [range_between(37, 40), range_between(1, 2), range_between(9, 9)],
             Some(some),
             condition(some),
         ),
         (
             "the other policy's finding is unconfirmed",
-            [between(37, 40), between(1, 2), between(9, 9)],
+            [range_between(37, 40), range_between(1, 2), range_between(9, 9)],
             None,
             StepValue::Unknown(8),
         ),
-        ("a series is missing", [between(37, 40), None, between(9, 9)], Some(none), StepValue::Unknown(3)),
+        (
+            "a series is missing",
+            [range_between(37, 40), None, range_between(9, 9)],
+            Some(none),
+            StepValue::Unknown(3),
+        ),
         (
             "a series is missing but does not affect the result",
-            [between(1, 2), None, between(9, 9)],
+            [range_between(1, 2), None, range_between(9, 9)],
             Some(none),
             condition(none),
         ),
         (
             "the divisor may be zero",
-            [between(37, 40), between(1, 2), between(0, 9)],
+            [range_between(37, 40), range_between(1, 2), range_between(0, 9)],
             Some(none),
             StepValue::Unknown(5),
         ),
@@ -105,7 +120,7 @@ fn an_expression_is_formatted_with_minimal_parentheses() {
     let steps = [
         steps,
         vec![
-            ExpressionStep::Number(whole(-2)),
+            ExpressionStep::Number(integer_quantity(-2)),
             ExpressionStep::Compare(Comparison::AtMost),
             ExpressionStep::Not,
         ],
@@ -123,7 +138,7 @@ type InvalidExpressionCase =
 #[test]
 fn an_invalid_expression_is_rejected_at_the_invalid_step() {
     use ExpressionStep::{Absolute, Add, All, Any, Compare, Divide, Input, Negate, Number};
-    let (x, zero, five) = (|| Input(0), || Number(whole(0)), || Number(whole(5)));
+    let (x, zero, five) = (|| Input(0), || Number(integer_quantity(0)), || Number(integer_quantity(5)));
     let more = || Compare(Comparison::More);
     let rows: Vec<InvalidExpressionCase> = vec![
         ("a number", &["x"], vec![x()], 0, "expected a condition"),
@@ -138,7 +153,7 @@ fn an_invalid_expression_is_rejected_at_the_invalid_step() {
         ("too few operands", &["x"], vec![x(), more()], 1, "too few operands"),
         ("two of them", &["x"], vec![x(), five(), more(), x(), five(), more()], 5, "exactly one expression"),
         ("nothing", &[], vec![], 0, "exactly one expression"),
-        ("always", &["x"], vec![x(), Absolute, Number(whole(-1)), more()], 3, "always true"),
+        ("always", &["x"], vec![x(), Absolute, Number(integer_quantity(-1)), more()], 3, "always true"),
         ("never", &["x"], vec![five(), five(), more(), x(), five(), more(), Any(2)], 2, "never true"),
         ("by zero", &["x"], vec![x(), zero(), Divide, five(), more()], 2, "divides by zero"),
         ("an unknown series", &["x"], vec![Input(1), five(), more()], 0, "unnamed or out of order"),
@@ -167,7 +182,7 @@ fn an_invalid_expression_is_rejected_at_the_invalid_step() {
 struct Fraction(i128, i128);
 
 impl Fraction {
-    fn of(number: i128, divisor: i128) -> Option<Self> {
+    fn in_lowest_terms(number: i128, divisor: i128) -> Option<Self> {
         let (number, divisor) =
             if divisor < 0 { (number.checked_neg()?, divisor.checked_neg()?) } else { (number, divisor) };
         let (mut one, mut other) = (number.checked_abs()?, divisor);
@@ -199,7 +214,7 @@ fn evaluate_at_points(
     let mut values: Vec<Option<ExactStepValue>> = Vec::new();
     let mut operands: Vec<Option<ExactStepValue>> = Vec::new();
     for step in expression.steps() {
-        let taken = operands.split_off(operands.len() - step.operands());
+        let taken = operands.split_off(operands.len() - step.operand_count());
         let numbers: Option<Vec<Fraction>> = taken
             .iter()
             .map(|operand| match operand {
@@ -215,7 +230,7 @@ fn evaluate_at_points(
         };
         let value = match step {
             ExpressionStep::Number(number) => {
-                Fraction::of(number.as_nanos(), 1_000_000_000).map(ExactStepValue::Number)
+                Fraction::in_lowest_terms(number.as_nanos(), 1_000_000_000).map(ExactStepValue::Number)
             }
             ExpressionStep::Input(input) => Some(ExactStepValue::Number(points[usize::from(*input)])),
             ExpressionStep::Found(_) => Some(ExactStepValue::Condition(found)),
@@ -261,16 +276,16 @@ fn evaluate_exactly(step: &ExpressionStep, numbers: &[Fraction]) -> Option<Exact
     let Fraction(a, b) = numbers[0];
     let Fraction(c, d) = numbers.get(1).copied().unwrap_or(Fraction(0, 1));
     let number = match step {
-        ExpressionStep::Negate => Fraction::of(-a, b),
-        ExpressionStep::Absolute => Fraction::of(a.abs(), b),
+        ExpressionStep::Negate => Fraction::in_lowest_terms(-a, b),
+        ExpressionStep::Absolute => Fraction::in_lowest_terms(a.abs(), b),
         ExpressionStep::Add => {
-            Fraction::of(a.checked_mul(d)?.checked_add(c.checked_mul(b)?)?, b.checked_mul(d)?)
+            Fraction::in_lowest_terms(a.checked_mul(d)?.checked_add(c.checked_mul(b)?)?, b.checked_mul(d)?)
         }
         ExpressionStep::Subtract => {
-            Fraction::of(a.checked_mul(d)?.checked_sub(c.checked_mul(b)?)?, b.checked_mul(d)?)
+            Fraction::in_lowest_terms(a.checked_mul(d)?.checked_sub(c.checked_mul(b)?)?, b.checked_mul(d)?)
         }
-        ExpressionStep::Multiply => Fraction::of(a.checked_mul(c)?, b.checked_mul(d)?),
-        ExpressionStep::Divide => Fraction::of(a.checked_mul(d)?, b.checked_mul(c)?),
+        ExpressionStep::Multiply => Fraction::in_lowest_terms(a.checked_mul(c)?, b.checked_mul(d)?),
+        ExpressionStep::Divide => Fraction::in_lowest_terms(a.checked_mul(d)?, b.checked_mul(c)?),
         ExpressionStep::Min(_) => pick(false),
         ExpressionStep::Max(_) => pick(true),
         ExpressionStep::Compare(comparison) => {
@@ -303,7 +318,7 @@ proptest! {
         choices in proptest::collection::vec((proptest::array::uniform3(0i128..=6), any::<bool>()), 12),
         other in prop_oneof![Just(Truth::Every), Just(Truth::Some), Just(Truth::None)],
     ) {
-        let inputs = intervals.map(|(low, width)| between(low, low + width));
+        let inputs = intervals.map(|(low, width)| range_between(low, low + width));
         let values = expression.evaluate(&inputs, |_| Some(other));
         for (shares, found) in choices {
             let found = match other { Truth::Every => true, Truth::Some => found, Truth::None => false };

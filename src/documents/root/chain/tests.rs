@@ -7,15 +7,18 @@ use crate::{
 };
 use quorate_types::{Digest, Envelope, Epoch, SecretKey};
 
-fn follow(root: &Root, signers: &[SecretKey]) -> Result<VerifiedRoot, RootError> {
+fn sign_and_verify_successor(root: &Root, signers: &[SecretKey]) -> Result<VerifiedRoot, RootError> {
     let first = verified_root();
-    VerifiedRoot::following(first.as_predecessor(), &signed_envelope(ROOT_TYPE, root.to_bytes(), signers))
+    VerifiedRoot::verify_successor(
+        first.as_predecessor(),
+        &signed_envelope(ROOT_TYPE, root.to_bytes(), signers),
+    )
 }
 
 #[test]
 fn the_next_root_needs_signatures_from_owners_of_both_epochs() {
     let (root, owners) = (next_root(), owner_keys());
-    let next = follow(&root, &owners[..3]).expect("three of four have signed");
+    let next = sign_and_verify_successor(&root, &owners[..3]).expect("three of four have signed");
     let committee = next.committee();
     assert_eq!(
         (committee.epoch(), committee.cluster()),
@@ -23,7 +26,7 @@ fn the_next_root_needs_signatures_from_owners_of_both_epochs() {
     );
     assert_eq!(committee.root(), Digest::of(&root.to_bytes()));
     assert_eq!(
-        follow(&root, &owners[..2]).err(),
+        sign_and_verify_successor(&root, &owners[..2]).err(),
         Some(RootError::TooFewOwners { whose: "the current", got: 2, needed: 3 })
     );
 }
@@ -37,7 +40,7 @@ fn departing_and_joining_owners_count_only_for_the_root_that_lists_them() {
     let owners = owner_keys();
     let signed = |signers: &[&SecretKey]| {
         let signers: Vec<SecretKey> = signers.iter().map(|key| (*key).clone()).collect();
-        follow(&root, &signers).map(|_| ())
+        sign_and_verify_successor(&root, &signers).map(|_| ())
     };
     let [first, second, third, leaver] = [&owners[0], &owners[1], &owners[2], &owners[3]];
     assert_eq!(signed(&[first, second, third]), Ok(()));
@@ -50,14 +53,14 @@ fn departing_and_joining_owners_count_only_for_the_root_that_lists_them() {
     let (before, mut envelope) = (verified_root(), None::<Envelope>);
     for key in [leaver, &newcomer, first, second] {
         envelope = Some(
-            root.sign_after(before.as_predecessor(), envelope.as_ref(), key)
+            root.sign_as_successor(before.as_predecessor(), envelope.as_ref(), key)
                 .expect("the key belongs to an owner of one of the two roots"),
         );
     }
     let envelope = envelope.expect("four have signed").to_json();
-    assert!(VerifiedRoot::following(before.as_predecessor(), &envelope).is_ok());
+    assert!(VerifiedRoot::verify_successor(before.as_predecessor(), &envelope).is_ok());
     let stranger = SecretKey::from_seed(&[98; 32]);
-    assert_eq!(root.sign_after(before.as_predecessor(), None, &stranger), Err(RootError::NotAnOwner));
+    assert_eq!(root.sign_as_successor(before.as_predecessor(), None, &stranger), Err(RootError::NotAnOwner));
 }
 
 #[test]
@@ -86,7 +89,7 @@ fn an_invalid_successor_root_is_rejected_even_if_signed() {
     for (what, change, error) in cases {
         let mut root = next_root();
         change(&mut root);
-        let refused = follow(&root, &owner_keys()).err();
+        let refused = sign_and_verify_successor(&root, &owner_keys()).err();
         assert!(refused.is_some() && error.is_none_or(|error| refused == Some(error)), "{what}: {refused:?}");
     }
 }
@@ -96,19 +99,19 @@ fn the_chain_grows_one_root_at_a_time_and_keeps_every_epoch() {
     let mut roots = Roots::new(verified_root());
     let second = next_root();
     let envelope = signed_envelope(ROOT_TYPE, second.to_bytes(), &owner_keys());
-    roots.follow(&envelope).expect("it follows the first");
-    assert!(roots.follow(&envelope).is_err(), "the same root cannot be appended twice");
+    roots.append_successor(&envelope).expect("it follows the first");
+    assert!(roots.append_successor(&envelope).is_err(), "the same root cannot be appended twice");
     let third = Root { epoch: Epoch::new(3), prev: roots.newest().committee().root(), ..second };
     roots
-        .follow(&signed_envelope(ROOT_TYPE, third.to_bytes(), &owner_keys()))
+        .append_successor(&signed_envelope(ROOT_TYPE, third.to_bytes(), &owner_keys()))
         .expect("it follows the second");
     let epochs: Vec<u64> = roots.committees().map(|committee| committee.epoch().number()).collect();
     assert_eq!(epochs, [3, 2, 1]);
     assert_eq!(
-        roots.of(Epoch::new(1)).map(|root| root.committee().root()),
+        roots.for_epoch(Epoch::new(1)).map(|root| root.committee().root()),
         Some(verified_root().committee().root())
     );
-    assert!(roots.of(Epoch::new(4)).is_none());
+    assert!(roots.for_epoch(Epoch::new(4)).is_none());
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::{
     AgentStep, DecisionInputs, DocumentRefusal, Freshness, HeadRefusal, IdleReason, TrustConfig, admit_head,
-    judge, newest_head,
+    decide_next_step, newest_head,
 };
 use crate::agent::state::{
     AgentState, ApplyGoal, Equivocation, HeadHighWaterMark, PlanProgress, ReceiptDetails,
@@ -54,11 +54,11 @@ fn state_with(plan: &Plan, progress: PlanProgress) -> AgentState {
         after: slots(6),
         at: UnixMillis::ZERO,
     };
-    state.conclude(certified_plan(plan), progress, account, &agent_key());
+    state.record_outcome(certified_plan(plan), progress, account, &agent_key());
     state
 }
 
-fn applied() -> PlanProgress {
+fn applied_progress() -> PlanProgress {
     PlanProgress::Done { outcome: ReceiptOutcome::Applied {} }
 }
 
@@ -106,11 +106,11 @@ impl DecisionCase {
             monotonic: self.monotonic,
             wall: self.wall,
         };
-        judge(&self.trust, &self.state, &now)
+        decide_next_step(&self.trust, &self.state, &now)
     }
 }
 
-fn refused(plan: &Plan, why: Refusal) -> AgentStep {
+fn refusal_step(plan: &Plan, why: Refusal) -> AgentStep {
     AgentStep::Refuse { plan: Box::new(certified_plan(plan)), why }
 }
 
@@ -172,7 +172,7 @@ fn rule_10_a_head_of_another_epoch_is_distinguished_from_an_uncertified_one() {
     let (first, mut second) = (trust(), trust());
     second
         .roots
-        .follow(&signed_envelope(ROOT_TYPE, next_root().to_bytes(), &owner_keys()))
+        .append_successor(&signed_envelope(ROOT_TYPE, next_root().to_bytes(), &owner_keys()))
         .expect("it follows");
     let old = head(7, Mode::Act);
     let [one, two] = [Epoch::new(1), Epoch::new(2)];
@@ -191,7 +191,7 @@ fn rule_10_a_head_of_another_epoch_is_distinguished_from_an_uncertified_one() {
 
 #[test]
 fn rule_2_older_heads_and_equivocating_heads_are_rejected() {
-    let newest = HeadHighWaterMark::of(&certified_head(&head(7, Mode::Act)));
+    let newest = HeadHighWaterMark::from_head(&certified_head(&head(7, Mode::Act)));
     let admit = |head: &Head| admit_head(&trust(), Some(&newest), &certified_head(head).envelope().to_json());
     assert!(admit(&head(8, Mode::Act)).is_ok());
     assert!(admit(&head(7, Mode::Act)).is_ok());
@@ -203,7 +203,7 @@ fn rule_2_older_heads_and_equivocating_heads_are_rejected() {
 }
 
 #[test]
-fn the_newest_of_several_replicas_heads_is_taken() {
+fn the_newest_head_among_several_replicas_is_chosen() {
     let heads = |numbers: &[(u64, Mode)]| {
         newest_head(numbers.iter().map(|(number, mode)| certified_head(&head(*number, *mode))).collect())
     };
@@ -232,24 +232,26 @@ fn rule_3_stale_heads_roll_back_a_plan_only_if_its_on_stale_mode_is_rollback() {
     let holding = Plan { on_stale: OnStale::Hold, ..plan() };
     let late =
         |state| DecisionCase { state, monotonic: Millis::new(30_001), observed: Some(slots(6)), ..case() };
-    assert_eq!(late(state_with(&holding, applied())).step(), AgentStep::Wait(IdleReason::Stale));
+    assert_eq!(late(state_with(&holding, applied_progress())).step(), AgentStep::Wait(IdleReason::Stale));
     let back = AgentStep::Apply {
         plan: Box::new(certified_plan(&plan())),
         before: slots(6),
         aim: ApplyGoal::Rollback,
     };
     let noop = PlanProgress::Done { outcome: ReceiptOutcome::Noop {} };
-    for progress in [applied(), noop] {
+    for progress in [applied_progress(), noop] {
         assert_eq!(late(state_with(&plan(), progress.clone())).step(), back);
         let unread = DecisionCase { observed: None, ..late(state_with(&plan(), progress)) };
         assert_eq!(unread.step(), AgentStep::Read(Box::new(certified_plan(&plan()))));
     }
-    let found = |state| DecisionCase { observed: Some(state), ..late(state_with(&plan(), applied())) }.step();
+    let found = |state| {
+        DecisionCase { observed: Some(state), ..late(state_with(&plan(), applied_progress())) }.step()
+    };
     let already = AgentStep::AlreadyBack { plan: Box::new(certified_plan(&plan())), state: slots(3) };
     assert_eq!(found(slots(3)), already);
     assert_eq!(
         found(slots(9)),
-        refused(&plan(), Refusal::Precondition),
+        refusal_step(&plan(), Refusal::Precondition),
         "something else has changed the target"
     );
     let refused = PlanProgress::Done { outcome: ReceiptOutcome::Refused { why: Refusal::Expired } };
@@ -268,7 +270,10 @@ fn stale_heads_undo_nothing_that_a_person_may_have_done_under_rules_3() {
         DecisionCase { state, monotonic: Millis::new(30_001), observed: Some(observed), ..case_of(plan) }
             .step()
     };
-    assert_eq!(step(&plan(), ReceiptOutcome::Applied {}, slots(3)), refused(&plan(), Refusal::Precondition));
+    assert_eq!(
+        step(&plan(), ReceiptOutcome::Applied {}, slots(3)),
+        refusal_step(&plan(), Refusal::Precondition)
+    );
     let (running, paused) = (DesiredState::Running {}, DesiredState::Paused {});
     let preconditions = Preconditions { state: running };
     let pause =
@@ -292,7 +297,7 @@ fn rule_3_a_target_on_hold_is_left_unchanged_while_heads_are_stale() {
         (Mode::Revoked, AgentStep::Wait(IdleReason::StaleOnHold)),
         (Mode::Act, back),
     ] {
-        let mut state = state_with(&plan(), applied());
+        let mut state = state_with(&plan(), applied_progress());
         state.raise_head(&certified_head(&head(8, mode)));
         // `None` covers a restart, before any head has arrived.
         for head in [Some(head(8, mode)), None] {
@@ -325,7 +330,7 @@ fn rule_3_a_fresh_head_reapplies_a_rolled_back_plan() {
         AgentStep::AlreadyThere { plan: Box::new(certified_plan(&plan())), state: slots(6) }
     );
     let moved = DecisionCase { state: taken_back(), observed: Some(slots(9)), ..case() };
-    assert_eq!(moved.step(), refused(&plan(), Refusal::Precondition));
+    assert_eq!(moved.step(), refusal_step(&plan(), Refusal::Precondition));
     let newer = Plan { seq: CycleNumber::new(38), ..plan() };
     let superseded = DecisionCase { state: taken_back(), ..case_of(&newer) };
     let next = AgentStep::Apply {
@@ -340,7 +345,7 @@ fn rule_3_a_fresh_head_reapplies_a_rolled_back_plan() {
 fn rule_3_a_plan_with_on_stale_hold_is_up_to_date_when_heads_are_fresh_again() {
     let holding = Plan { on_stale: OnStale::Hold, ..plan() };
     let kept = || DecisionCase {
-        state: state_with(&holding, applied()),
+        state: state_with(&holding, applied_progress()),
         observed: Some(slots(6)),
         ..case_of(&holding)
     };
@@ -382,7 +387,7 @@ fn rule_4_nothing_new_is_applied_while_the_clock_is_skewed() {
 #[test]
 fn rule_5_sequence_numbers_never_decrease_and_never_name_two_plans() {
     let newer = Plan { seq: CycleNumber::new(40), ..plan() };
-    let step = DecisionCase { state: state_with(&newer, applied()), ..case() }.step();
+    let step = DecisionCase { state: state_with(&newer, applied_progress()), ..case() }.step();
     let (got, newest) = (CycleNumber::new(37), CycleNumber::new(40));
     assert_eq!(step, AgentStep::Discard(DocumentRefusal::SequenceGoneBack { got, newest }));
 
@@ -393,9 +398,12 @@ fn rule_5_sequence_numbers_never_decrease_and_never_name_two_plans() {
         let root = Root { recovery, ..next_root() };
         trust
             .roots
-            .follow(&signed_envelope(ROOT_TYPE, root.to_bytes(), &owner_keys()))
+            .append_successor(&signed_envelope(ROOT_TYPE, root.to_bytes(), &owner_keys()))
             .expect("all owners have signed");
-        assert_eq!(DecisionCase { trust, state: state_with(&newer, applied()), ..case() }.step(), *expected);
+        assert_eq!(
+            DecisionCase { trust, state: state_with(&newer, applied_progress()), ..case() }.step(),
+            *expected
+        );
     }
 
     let other = Plan { desired: slots(5), ..plan() };
@@ -403,22 +411,22 @@ fn rule_5_sequence_numbers_never_decrease_and_never_name_two_plans() {
         kept: certified_plan(&other).envelope().clone(),
         other: certified_head(&head(7, Mode::Act)).envelope().clone(),
     };
-    let contradicted = DecisionCase { state: state_with(&other, applied()), ..case() };
+    let contradicted = DecisionCase { state: state_with(&other, applied_progress()), ..case() };
     assert_eq!(contradicted.step(), AgentStep::Stop(Box::new(proof)));
     let refused = PlanProgress::Done { outcome: ReceiptOutcome::Refused { why: Refusal::Precondition } };
-    for progress in [applied(), refused] {
+    for progress in [applied_progress(), refused] {
         let settled = DecisionCase { state: state_with(&plan(), progress), ..case() };
         assert_eq!(settled.step(), AgentStep::Wait(IdleReason::UpToDate));
     }
     let older = Plan { seq: CycleNumber::new(36), desired: slots(4), ..plan() };
-    let next = DecisionCase { state: state_with(&older, applied()), ..case() };
+    let next = DecisionCase { state: state_with(&older, applied_progress()), ..case() };
     assert!(matches!(next.step(), AgentStep::Apply { .. }));
     let interrupted = DecisionCase { state: state_with(&plan(), PlanProgress::Interrupted {}), ..case() };
     assert!(matches!(interrupted.step(), AgentStep::Apply { .. }));
 }
 
 #[test]
-fn rule_5_a_target_without_a_plan_needs_nothing() {
+fn rule_5_a_target_without_a_plan_needs_no_action() {
     let mut empty = head(7, Mode::Act);
     empty.targets[0].seq = CycleNumber::ZERO;
     empty.targets[0].plan = Digest::ZERO;
@@ -426,7 +434,7 @@ fn rule_5_a_target_without_a_plan_needs_nothing() {
 }
 
 #[test]
-fn rule_6_hold_and_revoked_apply_nothing_new() {
+fn rule_6_nothing_new_is_applied_in_hold_or_revoked_mode() {
     assert_eq!(
         DecisionCase { head: Some(head(7, Mode::Hold)), ..case() }.step(),
         AgentStep::Wait(IdleReason::Hold)
@@ -483,7 +491,7 @@ fn rule_7_a_plan_must_stay_within_its_limits() {
         Plan { preconditions: Preconditions { state: DesiredState::Running {} }, ..plan() },
     ];
     for plan in broken {
-        assert_eq!(case_of(&plan).step(), refused(&plan, Refusal::Limits), "{plan:?}");
+        assert_eq!(case_of(&plan).step(), refusal_step(&plan, Refusal::Limits), "{plan:?}");
     }
     let switch = Plan {
         limits: Limits::Switch {},
@@ -515,7 +523,7 @@ fn rule_7_a_plan_must_stay_within_its_limits() {
         Plan { rollback: span(0, 9), ..retry(span(0, 10), span(10, 110)) },
     ];
     for plan in broken {
-        assert_eq!(case_of(&plan).step(), refused(&plan, Refusal::Limits), "{plan:?}");
+        assert_eq!(case_of(&plan).step(), refusal_step(&plan, Refusal::Limits), "{plan:?}");
     }
     // A rollback may restore a pool size that was outside the limits before the plan.
     let from_outside = Plan { limits: bounded(4, 12, 4), ..plan() };
@@ -523,7 +531,7 @@ fn rule_7_a_plan_must_stay_within_its_limits() {
 }
 
 #[test]
-fn rule_7_numbers_choices_and_notices_must_stay_within_their_limits() {
+fn rule_7_number_choice_and_notification_plans_must_stay_within_their_limits() {
     let name = |name| ShortName::new(name).expect("a valid name");
     let number = |value| DesiredState::Number { value };
     let chosen = |choice| DesiredState::Chosen { choice: name(choice) };
@@ -567,16 +575,16 @@ fn rule_7_the_validity_period_is_checked_against_both_clocks() {
     assert_eq!(case_of(&early).step(), AgentStep::Wait(IdleReason::TooEarly));
     assert!(matches!(case_of(&at(1_001_000, 1_002_000)).step(), AgentStep::Apply { .. }));
     let by_the_wall = at(1_000_000, 1_001_999);
-    assert_eq!(case_of(&by_the_wall).step(), refused(&by_the_wall, Refusal::Expired));
+    assert_eq!(case_of(&by_the_wall).step(), refusal_step(&by_the_wall, Refusal::Expired));
     let by_the_head = at(1_000_000, 1_000_999);
     let slow = DecisionCase { wall: UnixMillis::new(1_000_000), ..case_of(&by_the_head) };
-    assert_eq!(slow.step(), refused(&by_the_head, Refusal::Expired));
+    assert_eq!(slow.step(), refusal_step(&by_the_head, Refusal::Expired));
 }
 
 #[test]
 fn rule_8_a_target_that_fails_the_precondition_is_left_unchanged() {
     let step = DecisionCase { observed: Some(slots(4)), ..case() }.step();
-    assert_eq!(step, refused(&plan(), Refusal::Precondition));
+    assert_eq!(step, refusal_step(&plan(), Refusal::Precondition));
 }
 
 #[test]
@@ -620,7 +628,7 @@ fn the_rules_are_checked_in_their_order() {
     ));
     assert_eq!(on_time().step(), AgentStep::Wait(IdleReason::Hold));
     assert!(matches!(acting().step(), AgentStep::Discard(DocumentRefusal::OtherPlan { .. })));
-    assert_eq!(right_plan().step(), refused(&expired, Refusal::Limits));
+    assert_eq!(right_plan().step(), refusal_step(&expired, Refusal::Limits));
     let named = DecisionCase {
         head: Some(head_of(7, Mode::Act, &sane)),
         plan: Some(envelope_of(&sane)),
@@ -636,13 +644,13 @@ fn an_agent_keeps_observing_between_heads_that_are_further_apart_than_its_clock_
     let step = |state: &AgentState, waited| {
         let freshness = Freshness { newest: None, advances: 2, advanced_at: Millis::ZERO };
         let (monotonic, wall) = (Millis::from_secs(waited), head.document().time.plus(Millis::from_secs(55)));
-        judge(
+        decide_next_step(
             &trust,
             state,
             &DecisionInputs { head: Some(&head), plan: None, observed: None, freshness, monotonic, wall },
         )
     };
-    let (done, by) = (state_with(&plan(), applied()), Millis::from_secs(55));
+    let (done, by) = (state_with(&plan(), applied_progress()), Millis::from_secs(55));
     assert_eq!(step(&done, 50), AgentStep::Wait(IdleReason::UpToDate));
     assert_eq!(step(&fresh_state(), 50), AgentStep::Wait(IdleReason::HeadOld { age: by }));
     assert_eq!(step(&done, 1), AgentStep::Wait(IdleReason::ClockOff { by, ahead: true }));
@@ -658,7 +666,7 @@ fn only_a_higher_head_number_resets_the_staleness_timer() {
     assert!(freshness.is_stale(limit, Millis::new(40_001)));
     freshness.record_head(&certified_head(&head(8, Mode::Act)), Millis::from_secs(50));
     assert!(!freshness.is_stale(limit, Millis::from_secs(80)));
-    let mark = HeadHighWaterMark::of(&certified_head(&head(9, Mode::Act)));
+    let mark = HeadHighWaterMark::from_head(&certified_head(&head(9, Mode::Act)));
     let mut restarted = Freshness::start(Some(&mark), Millis::ZERO);
     restarted.record_head(&certified_head(&head(9, Mode::Act)), Millis::from_secs(29));
     assert!(

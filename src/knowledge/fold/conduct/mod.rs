@@ -126,7 +126,7 @@ use self::{
     patterns::FreshObservers,
     record::ReplicaRecord,
     standby::StandbyRoots,
-    threat::ThreatGauge,
+    threat::ThreatLevelTracker,
 };
 use crate::{
     conduct::{
@@ -134,7 +134,7 @@ use crate::{
         StandbyRootSummary, ThreatLevel,
     },
     evidence::{EvidenceClaim, VerifiedEvidence},
-    fold::{epoch_context::EpochContext, next_root::judge_root, operations::OperatorState},
+    fold::{epoch_context::EpochContext, next_root::verify_next_root, operations::OperatorState},
     log::refusal::{EvidenceRefusal, OperatorRefusal, ReportRefusal, RootRefusal},
     operator_request::VerifiedOperatorRequest,
 };
@@ -170,7 +170,7 @@ pub struct ConductState {
     records: Vec<ReplicaRecord>,
     /// The agreed time at which conduct was last evaluated.
     evaluated_at: Option<UnixMillis>,
-    threat: ThreatGauge,
+    threat: ThreatLevelTracker,
     standby: StandbyRoots,
     motions: Motions,
     /// The running drill, or the most recent one.
@@ -202,7 +202,7 @@ impl ConductState {
             observers: vec![ObserverRecord::default(); size.replicas()],
             records: vec![ReplicaRecord::default(); size.replicas()],
             evaluated_at: None,
-            threat: ThreatGauge::default(),
+            threat: ThreatLevelTracker::default(),
             standby: StandbyRoots::default(),
             motions: Motions::default(),
             drill: None,
@@ -229,7 +229,7 @@ impl ConductState {
 
     /// Returns the replicas on which this measure, such as a quarantine, is currently enforced (COND-R6).
     #[must_use]
-    pub fn in_force(&self, response: ConductResponse) -> BTreeSet<ReplicaIndex> {
+    pub fn replicas_under_response(&self, response: ConductResponse) -> BTreeSet<ReplicaIndex> {
         let counts = self.settings.respond || !response.needs_consent();
         self.indexed_records()
             .filter(|(_, record)| counts && record.responses.contains(&response))
@@ -244,7 +244,7 @@ impl ConductState {
     }
 
     /// Returns the queued standby roots (roots signed in advance to switch the consensus protocol), in order.
-    pub fn standby(&self) -> impl Iterator<Item = StandbyRootSummary> {
+    pub fn standby_roots(&self) -> impl Iterator<Item = StandbyRootSummary> {
         self.standby.iter()
     }
 
@@ -275,7 +275,7 @@ impl ConductState {
             return Err(StatementRefusal::Refused(ReportRefusal::BadSignature)); // COND-S2
         }
         let testimony = &mut self.observers[observer.as_usize()];
-        match testimony.newest() {
+        match testimony.newest_statement() {
             Some(newest)
                 if newest.header.window == signed.header.window && newest.header != signed.header =>
             {
@@ -298,10 +298,12 @@ impl ConductState {
         if Digest::of(&statement.totals) != signed.header.totals {
             return Err(StatementRefusal::Refused(ReportRefusal::BadBody)); // COND-S2
         }
-        testimony.apply_statement(signed, statement.read(self.size), self.size, &excused).ok_or_else(|| {
-            self.records[observer.as_usize()].count_false_statement(); // COND-S3
-            StatementRefusal::Refused(ReportRefusal::BadBody)
-        })
+        testimony.apply_statement(signed, statement.decode_totals(self.size), self.size, &excused).ok_or_else(
+            || {
+                self.records[observer.as_usize()].count_false_statement(); // COND-S3
+                StatementRefusal::Refused(ReportRefusal::BadBody)
+            },
+        )
     }
 
     /// Checks that evidence of this alleged offence would count against the offender (COND-G2).
@@ -322,7 +324,11 @@ impl ConductState {
         self.motions.discard_signatures(&Motion::Lift { replica: offender }); // COND-M2
         self.update_responses(&mut facts);
         // COND-T2
-        facts.extend(self.threat.raise_immediately(self.indicated_threat_level(), now, self.reasons()));
+        facts.extend(self.threat.raise_immediately(
+            self.indicated_threat_level(),
+            now,
+            self.describe_suspects(),
+        ));
         facts
     }
 
@@ -349,7 +355,7 @@ impl ConductState {
         self.motions.expire(now);
         facts.extend(self.update_drill(attendance));
         self.update_responses(&mut facts);
-        facts.extend(self.threat.update(self.indicated_threat_level(), now, self.reasons()));
+        facts.extend(self.threat.update(self.indicated_threat_level(), now, self.describe_suspects()));
         facts
     }
 
@@ -388,7 +394,7 @@ impl ConductState {
         }
     }
 
-    fn reasons(&self) -> Vec<String> {
+    fn describe_suspects(&self) -> Vec<String> {
         self.suspects()
             .map(|(replica, record)| format!("{replica} {}", record.reasons().join(", ")))
             .collect()
@@ -535,7 +541,7 @@ impl ConductState {
         bootstrap: Digest,
         now: Option<UnixMillis>,
     ) -> Result<StandbyRootSummary, RootRefusal> {
-        self.standby.check(parties, |before| judge_root(envelope, before, bootstrap, operations, now))
+        self.standby.check(parties, |before| verify_next_root(envelope, before, bootstrap, operations, now))
     }
 
     /// Queues a validated standby root, which is signed in advance to switch the consensus protocol
@@ -547,7 +553,7 @@ impl ConductState {
 
     /// Returns the envelope of the queued, pre-signed root that should end the epoch and switch the consensus
     /// protocol now, if there is one (COND-T4).
-    pub(super) fn due_standby(&self, now: UnixMillis) -> Option<&[u8]> {
+    pub(super) fn standby_root_to_activate(&self, now: UnixMillis) -> Option<&[u8]> {
         let has_offender = self
             .records
             .iter()
@@ -555,7 +561,7 @@ impl ConductState {
         let is_wise = !has_offender || self.threat.level().protocol() == ThreatLevel::High.protocol();
         let may_switch = self.settings.switch && self.drill().is_none() && is_wise;
         self.standby
-            .due(self.threat.level().protocol(), now, self.settings.switch_pause_ms)
+            .root_to_activate(self.threat.level().protocol(), now, self.settings.switch_pause_ms)
             .filter(|_| may_switch)
     }
 
@@ -563,7 +569,7 @@ impl ConductState {
     /// committee of the next epoch (COND-T4).
     pub(super) fn record_switch(&mut self, next: &Committee, now: UnixMillis) -> ConductFact {
         self.standby.record_switch(now);
-        self.threat.record_switch((next.epoch(), next.protocol()), now, self.reasons())
+        self.threat.record_switch((next.epoch(), next.protocol()), now, self.describe_suspects())
     }
 
     /// Clears the queue of pre-signed roots for protocol switches, after the first root in the queue was
@@ -599,5 +605,18 @@ impl ConductState {
         self.drill_cooldown = 0;
         // Recompute the responses, because the new committee may tolerate fewer faults.
         self.update_responses(&mut Vec::new());
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ConductState {
+    #[must_use]
+    pub fn in_force(&self, response: ConductResponse) -> BTreeSet<ReplicaIndex> {
+        self.replicas_under_response(response)
+    }
+
+    pub fn standby(&self) -> impl Iterator<Item = StandbyRootSummary> {
+        self.standby_roots()
     }
 }

@@ -27,7 +27,7 @@ impl Motions {
         operators: &Operators,
     ) -> bool {
         self.0.insert(request.operator().key.id(), (motion.clone(), request.request().expires_at));
-        let is_carried = self.tally(motion, operators).missing == 0;
+        let is_carried = self.count_signatures(motion, operators).missing == 0;
         if is_carried {
             self.discard_signatures(motion);
         }
@@ -43,17 +43,17 @@ impl Motions {
     }
 
     /// Returns the proposed actions that still need signatures, without duplicates.
-    pub(super) fn open(&self, operators: &Operators) -> Vec<OpenMotion> {
+    pub(super) fn pending_motions(&self, operators: &Operators) -> Vec<OpenMotion> {
         let mut open: Vec<OpenMotion> = Vec::new();
         for (motion, _) in self.0.values() {
             if open.iter().all(|known| known.motion != *motion) {
-                open.push(self.tally(motion, operators));
+                open.push(self.count_signatures(motion, operators));
             }
         }
         open
     }
 
-    fn tally(&self, motion: &Motion, operators: &Operators) -> OpenMotion {
+    fn count_signatures(&self, motion: &Motion, operators: &Operators) -> OpenMotion {
         let signers = self.0.iter().filter(|(_, (signed, _))| signed == motion);
         let signed_for: BTreeSet<String> =
             signers.filter_map(|(key, _)| Some(operators.by_key(*key)?.owner.clone())).collect();

@@ -20,7 +20,7 @@ const FRESH_EVALUATIONS: u8 = 3;
 const SILENT_IN_LAST_TWO: u8 = 0b11;
 
 /// Applies the 25% decay of one conduct evaluation to an incident count, and returns the result (COND-S4).
-pub(super) const fn decayed(recent: u64) -> u64 {
+pub(super) const fn decay_count(recent: u64) -> u64 {
     recent - recent.div_ceil(4)
 }
 
@@ -39,7 +39,7 @@ pub(super) struct ObserverRecord {
 }
 
 impl ObserverRecord {
-    pub(super) const fn newest(&self) -> Option<SignedConduct> {
+    pub(super) const fn newest_statement(&self) -> Option<SignedConduct> {
         self.newest
     }
 
@@ -69,7 +69,7 @@ impl ObserverRecord {
         let observer = signed.header.observer;
         self.newest = Some(signed);
         let totals = totals?;
-        let risen = totals.since(&self.totals)?;
+        let risen = totals.increase_since(&self.totals)?;
         self.totals = totals;
         let before: BTreeSet<_> = self.silent_peers().collect();
         self.update_silences(&risen, size.indices().filter(|peer| *peer != observer));
@@ -109,7 +109,7 @@ impl ObserverRecord {
     pub(super) fn decay(&mut self) {
         self.fresh_for = self.fresh_for.saturating_sub(1);
         self.recent =
-            self.recent.iter().map(|(peer, counter, recent)| (peer, counter, decayed(recent))).collect();
+            self.recent.iter().map(|(peer, counter, recent)| (peer, counter, decay_count(recent))).collect();
     }
 }
 

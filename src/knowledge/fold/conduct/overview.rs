@@ -26,9 +26,9 @@ impl ConductState {
             replicas: self.size.indices().filter_map(|replica| self.summary(replica, operators)).collect(),
             reach: self.reachability(),
             threat: self.threat.threat.clone(),
-            standby: self.standby().collect(),
+            standby: self.standby_roots().collect(),
             settings: self.settings,
-            motions: self.motions.open(operators),
+            motions: self.motions.pending_motions(operators),
             drill: self.drill.clone(),
         }
     }

@@ -5,7 +5,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
 
-use super::observer_record::{ONE_INCIDENT, ObserverRecord, decayed};
+use super::observer_record::{ONE_INCIDENT, ObserverRecord, decay_count};
 use crate::conduct::{ActivePattern, ConductPattern, ConductSettings};
 use quorate_types::{CommitteeSize, ConductCounter, ReplicaIndex, Sensitivity, UnixMillis};
 
@@ -30,12 +30,12 @@ pub(super) struct LoggedIncidents {
 }
 
 impl LoggedIncidents {
-    pub(super) const fn decayed(self) -> Self {
+    pub(super) const fn apply_decay(self) -> Self {
         Self {
-            windows: decayed(self.windows),
-            unreported: decayed(self.unreported),
-            outlying: decayed(self.outlying),
-            false_statements: decayed(self.false_statements),
+            windows: decay_count(self.windows),
+            unreported: decay_count(self.unreported),
+            outlying: decay_count(self.outlying),
+            false_statements: decay_count(self.false_statements),
         }
     }
 }
@@ -55,7 +55,7 @@ enum IncidentCount {
 impl IncidentCount {
     /// Returns the incidents as a percentage of the total if they reach the thresholds (COND-P1). The
     /// thresholds are halved if `lasts` is set, which means that the pattern is already active.
-    fn percent(self, sensitivity: Sensitivity, lasts: bool) -> Option<u8> {
+    fn percent_if_significant(self, sensitivity: Sensitivity, lasts: bool) -> Option<u8> {
         let (least, least_percent) = match sensitivity {
             Sensitivity::Low => (3 * ONE_INCIDENT, 75),
             Sensitivity::Normal => (2 * ONE_INCIDENT, 50),
@@ -102,7 +102,7 @@ impl<'a> FreshObservers<'a> {
         before: &Patterns,
         now: UnixMillis,
     ) -> Patterns {
-        let (needed, sensitivity) = (self.settings.witnesses_in(self.size), self.settings.sensitivity);
+        let (needed, sensitivity) = (self.settings.required_observers(self.size), self.settings.sensitivity);
         let peers = || self.fresh.iter().filter(|(observer, ..)| *observer != replica);
         let mut accusations: BTreeMap<ConductPattern, Vec<(u8, ReplicaIndex)>> = BTreeMap::new();
         let hearers = peers().filter(|(_, testimony, _)| testimony.receives_steadily_from(replica)).count();
@@ -118,7 +118,7 @@ impl<'a> FreshObservers<'a> {
                 accusations.entry(unheard).or_default().push((100, *observer));
             }
             for (pattern, showing) in observed_incidents(testimony, replica, *median) {
-                let percent = showing.percent(sensitivity, before.contains_key(&pattern));
+                let percent = showing.percent_if_significant(sensitivity, before.contains_key(&pattern));
                 accusations.entry(pattern).or_default().extend(percent.map(|percent| (percent, *observer)));
             }
         }
@@ -133,7 +133,11 @@ impl<'a> FreshObservers<'a> {
         });
         let shown = logged_incidents(logged).into_iter().filter_map(|(pattern, showing)| {
             // COND-P4
-            Some(noted(pattern, showing.percent(sensitivity, before.contains_key(&pattern))?, [].into()))
+            Some(noted(
+                pattern,
+                showing.percent_if_significant(sensitivity, before.contains_key(&pattern))?,
+                [].into(),
+            ))
         });
         let mut found: Patterns = witnessed.chain(shown).collect();
         if found.contains_key(&ConductPattern::Absent) {

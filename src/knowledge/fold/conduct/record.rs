@@ -20,15 +20,15 @@ use quorate_types::{Digest, Millis, ReplicaIndex, UnixMillis};
 
 /// One point of standing, in fixed point. The resolution is high because a replica regains less than 0.01% of
 /// its lost standing in one 10 s window.
-const POINT: u64 = 1_000_000_000;
+const STANDING_POINT: u64 = 1_000_000_000;
 
 const FULL_STANDING: u8 = 100;
-const OFFENCE_COST: u64 = 60 * POINT;
-const MAX_PATTERN_COST: u64 = 40 * POINT;
+const OFFENCE_COST: u64 = 60 * STANDING_POINT;
+const MAX_PATTERN_COST: u64 = 40 * STANDING_POINT;
 
 /// The amount of standing that a replica must lose through repeated misbehaviour before a quarantine is
 /// proposed.
-const QUARANTINE_PROPOSAL_COST: u64 = 20 * POINT;
+const QUARANTINE_PROPOSAL_COST: u64 = 20 * STANDING_POINT;
 
 /// The standing below which a replica gets a shorter view timeout as leader. Misbehaviour without proof can
 /// lower the standing to exactly this value, but not below it.
@@ -50,7 +50,7 @@ const MAX_COUNTED_PROOFS: usize = 1_024;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct ReplicaRecord {
-    /// The standing lost to offences, in fixed point with unit [`POINT`].
+    /// The standing lost to offences, in fixed point with unit [`STANDING_POINT`].
     lost_to_offences: u64,
     lost_to_patterns: u64,
     pub(super) logged: LoggedIncidents,
@@ -80,7 +80,8 @@ impl ReplicaRecord {
     /// Returns the replica's standing, from 0 to 100 (COND-G1).
     pub(super) fn standing(&self) -> u8 {
         let lost =
-            self.lost_to_offences.saturating_add(self.lost_to_patterns).saturating_add(POINT / 2) / POINT;
+            self.lost_to_offences.saturating_add(self.lost_to_patterns).saturating_add(STANDING_POINT / 2)
+                / STANDING_POINT;
         FULL_STANDING.saturating_sub(u8::try_from(lost).unwrap_or(FULL_STANDING))
     }
 
@@ -139,8 +140,10 @@ impl ReplicaRecord {
     ) {
         if self.offence_left == Millis::ZERO {
             self.offence_left = Millis::new(settings.quarantine_ms.as_millis() / 4);
-            self.lost_to_offences =
-                self.lost_to_offences.saturating_add(OFFENCE_COST).min(u64::from(FULL_STANDING) * POINT);
+            self.lost_to_offences = self
+                .lost_to_offences
+                .saturating_add(OFFENCE_COST)
+                .min(u64::from(FULL_STANDING) * STANDING_POINT);
             self.quarantine(now, settings);
         }
         *self.proofs.entry(evidence.kind()).or_default() += 1;
@@ -153,10 +156,10 @@ impl ReplicaRecord {
             digest,
             at_ms: now,
         });
-        self.forget_offences(self.offences.len().saturating_sub(MAX_OFFENCES));
+        self.drop_oldest_offences(self.offences.len().saturating_sub(MAX_OFFENCES));
     }
 
-    fn forget_offences(&mut self, oldest: usize) {
+    fn drop_oldest_offences(&mut self, oldest: usize) {
         self.offences.drain(..oldest);
         self.lifted = self.lifted.saturating_sub(u32::try_from(oldest).unwrap_or(u32::MAX));
     }
@@ -185,7 +188,9 @@ impl ReplicaRecord {
         }
         // Evidence that was logged before there was an agreed time is dated at the first evaluation.
         self.offences.iter_mut().filter(|it| it.at_ms == UnixMillis::ZERO).for_each(|it| it.at_ms = now);
-        self.forget_offences(self.offences.partition_point(|it| now.since(it.at_ms) > settings.retention_ms));
+        self.drop_oldest_offences(
+            self.offences.partition_point(|it| now.since(it.at_ms) > settings.retention_ms),
+        );
     }
 
     /// Returns whether the replica's conduct record lists the evidence with this digest.
@@ -203,7 +208,7 @@ impl ReplicaRecord {
     /// (COND-P4).
     pub(super) fn record_participation(&mut self, has_reported: bool, is_outlying: bool) {
         self.has_reported = has_reported;
-        self.logged = self.logged.decayed();
+        self.logged = self.logged.apply_decay();
         self.logged.windows += ONE_INCIDENT;
         self.logged.unreported += ONE_INCIDENT * u64::from(!has_reported);
         self.logged.outlying += ONE_INCIDENT * u64::from(is_outlying);
@@ -226,7 +231,8 @@ impl ReplicaRecord {
     /// misbehaving restores part of the lost standing (COND-G3, COND-G4).
     pub(super) fn update_standing(&mut self, has_voted: bool, window: Millis) {
         if !self.patterns.is_empty() {
-            self.lost_to_patterns = self.lost_to_patterns.saturating_add(POINT).min(MAX_PATTERN_COST);
+            self.lost_to_patterns =
+                self.lost_to_patterns.saturating_add(STANDING_POINT).min(MAX_PATTERN_COST);
         } else if has_voted {
             for lost in [&mut self.lost_to_offences, &mut self.lost_to_patterns] {
                 let returned = (u128::from(*lost) * u128::from(window.as_millis())).div_ceil(RECOVERY_MS);
@@ -343,7 +349,7 @@ mod tests {
     use super::{ConductSettings, MAX_COUNTED_PROOFS, OFFENCE_COST, ReplicaRecord};
     use quorate_types::{Digest, Millis, UnixMillis};
 
-    /// COND-R3.
+    /// Checks rule COND-R3.
     #[test]
     fn a_replica_at_the_proof_limit_stays_in_quarantine() {
         for (proofs, stays) in [(MAX_COUNTED_PROOFS - 1, false), (MAX_COUNTED_PROOFS, true)] {
@@ -356,7 +362,7 @@ mod tests {
         }
     }
 
-    /// COND-G4.
+    /// Checks rule COND-G4.
     #[test]
     fn a_day_of_good_votes_gradually_recovers_half_of_the_lost_standing() {
         for (seconds, has_voted, expected) in

@@ -50,7 +50,7 @@ impl StandbyRoots {
         let last = self
             .waiting
             .last()
-            .map(|(_, last)| VerifiedRoot::pinned(last))
+            .map(|(_, last)| VerifiedRoot::verify_pinned(last))
             .transpose()
             .map_err(not_verified)?;
         let before = last.as_ref().map_or(in_force, |last| EpochContext {
@@ -73,8 +73,10 @@ impl StandbyRoots {
             return Err(RootRefusal::Standby("it must use a different protocol from the previous root"));
         }
         if committee.protocol() == Protocol::ChainedHotStuff {
-            return Err(RootRefusal::Standby("the root would never take effect, because no threat level recommends its consensus \
-                 protocol"));
+            return Err(RootRefusal::Standby(
+                "the root would never take effect, because no threat level recommends its consensus \
+                 protocol",
+            ));
         }
         Ok(StandbyRootSummary {
             epoch: committee.epoch(),
@@ -87,7 +89,12 @@ impl StandbyRoots {
         self.waiting.push((root, envelope.to_vec()));
     }
 
-    pub(super) fn due(&self, recommended: Protocol, now: UnixMillis, pause: Millis) -> Option<&[u8]> {
+    pub(super) fn root_to_activate(
+        &self,
+        recommended: Protocol,
+        now: UnixMillis,
+        pause: Millis,
+    ) -> Option<&[u8]> {
         let (root, envelope) = self.waiting.first()?;
         let has_paused = self.last_switch.is_none_or(|switched| now.since(switched) >= pause);
         (root.protocol == recommended && has_paused).then_some(envelope)

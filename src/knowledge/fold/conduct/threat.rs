@@ -10,23 +10,23 @@ use quorate_types::{Epoch, Protocol, UnixMillis};
 
 /// The cluster-wide threat level rises after this many consecutive conduct evaluations indicate a higher
 /// level. A restarting replica is back up by then.
-const RISES_AFTER: usize = 3;
+const EVALUATIONS_TO_RAISE_LEVEL: usize = 3;
 
 /// The cluster-wide threat level falls after this many consecutive conduct evaluations indicate a lower
 /// level. The number is large so that an attacker gains little by pausing.
-const FALLS_AFTER: usize = 30;
+const EVALUATIONS_TO_LOWER_LEVEL: usize = 30;
 
 /// The number of threat level changes kept in the state. Postgres stores the full history.
 const MAX_HISTORY: usize = 32;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct ThreatGauge {
+pub(super) struct ThreatLevelTracker {
     pub(super) threat: Threat,
     /// The levels that the most recent evaluations indicated, oldest first.
     indicated_levels: Vec<ThreatLevel>,
 }
 
-impl ThreatGauge {
+impl ThreatLevelTracker {
     pub(super) const fn level(&self) -> ThreatLevel {
         self.threat.level
     }
@@ -40,12 +40,12 @@ impl ThreatGauge {
         reasons: Vec<String>,
     ) -> Option<ConductFact> {
         self.indicated_levels.push(danger);
-        self.indicated_levels.drain(..self.indicated_levels.len().saturating_sub(FALLS_AFTER));
+        self.indicated_levels.drain(..self.indicated_levels.len().saturating_sub(EVALUATIONS_TO_LOWER_LEVEL));
         let newest = |judgements| {
             self.indicated_levels.rchunks_exact(judgements).next().into_iter().flatten().copied()
         };
-        let higher = newest(RISES_AFTER).min().filter(|level| *level > self.level());
-        let lower = newest(FALLS_AFTER).max().filter(|level| *level < self.level());
+        let higher = newest(EVALUATIONS_TO_RAISE_LEVEL).min().filter(|level| *level > self.level());
+        let lower = newest(EVALUATIONS_TO_LOWER_LEVEL).max().filter(|level| *level < self.level());
         Some(self.record(ThreatChange { at_ms: now, level: higher.or(lower)?, reasons, switch: None }))
     }
 

@@ -4,7 +4,7 @@ use super::TargetRecord;
 use crate::{
     fold::{
         target_controls::TargetControls,
-        tracking::{Belief, ObservationTime, TargetTrackingState, Withdrawal},
+        tracking::{ObservationTime, TargetTrackingState, TargetView, Withdrawal},
     },
     log::change::TargetFact,
     windows::restraints::TargetRestraints,
@@ -28,9 +28,9 @@ pub(in crate::fold) struct ManualChange {
 }
 
 impl TargetRecord {
-    pub(in crate::fold) fn belief(&self) -> Belief {
+    pub(in crate::fold) fn belief(&self) -> TargetView {
         let TargetTrackingState { as_of, is_observed, unreadable_since, withdrawal, .. } = self.tracking;
-        Belief {
+        TargetView {
             state: is_observed.then_some(self.state.state),
             unreadable_since,
             withdrawn: withdrawal.filter(|it| !it.is_confirmed).map(|_| self.state.newest_seq),

@@ -8,7 +8,7 @@ use crate::{
     conduct::{ConductResponse, ConductStatement},
     fold::{
         conduct::{ConductState, StatementRefusal, WindowParticipation},
-        next_root::judge_root,
+        next_root::verify_next_root,
         windows::{Reports, weighted_summaries},
     },
     log::{change::FoldChange, refusal::ReportRefusal},
@@ -52,7 +52,7 @@ impl ReplicatedState {
     /// Returns the reports whose values are merged. Those of quarantined replicas are excluded, unless too
     /// few reports would remain (COND-R4).
     pub(super) fn trusted_reports(&self, reports: &Reports) -> Reports {
-        let quarantined = self.conduct.in_force(ConductResponse::Quarantine);
+        let quarantined = self.conduct.replicas_under_response(ConductResponse::Quarantine);
         let mut trusted = reports.clone();
         trusted.retain(|replica, _| !quarantined.contains(replica));
         let is_enough = || {
@@ -78,12 +78,13 @@ impl ReplicatedState {
             WindowParticipation { now, window, reported, outlying: self.outlier_replicas(reports) };
         changes.extend(self.conduct.evaluate(&attendance).into_iter().map(FoldChange::from));
         self.evidence.retain(|proven| self.conduct.retains(proven)); // COND-G6
-        let Some(envelope) = self.conduct.due_standby(now).filter(|_| self.next_root.is_none()) else {
+        let Some(envelope) = self.conduct.standby_root_to_activate(now).filter(|_| self.next_root.is_none())
+        else {
             return;
         };
         let parties =
             EpochContext { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };
-        match judge_root(envelope, parties, self.initial_genesis_digest, &self.operations, Some(now)) {
+        match verify_next_root(envelope, parties, self.initial_genesis_digest, &self.operations, Some(now)) {
             Ok(next) => {
                 changes.push(self.conduct.record_switch(next.committee(), now).into()); // COND-T4
                 self.next_root = Some(Box::new(next.clone()));

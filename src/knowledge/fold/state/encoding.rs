@@ -8,16 +8,16 @@ use std::collections::BTreeSet;
 
 use super::{
     AgreedTime, ConductState, EvidenceLog, IndicatorHistory, OpenWindows, OperatorState, ReplicatedState,
-    Selections, SlidingCounts, TargetTable, indexes_by_digest,
+    SeriesSelectionHistory, SlidingCounts, TargetTable, indexes_by_digest,
 };
 use crate::fold::restore_error::RestoreError;
 use quorate_documents::{genesis::Genesis, rules::Rules};
 use quorate_types::{Committee, CycleNumber, Digest, Epoch, PublicKey};
 
 /// Returns the rules version under which a state was encoded.
-pub(super) fn rules_of(bytes: &[u8]) -> Option<Rules> {
+pub(super) fn encoded_rules_version(bytes: &[u8]) -> Option<Rules> {
     let number = u32::from_le_bytes(*bytes.first_chunk()?);
-    (1..).map_while(Rules::numbered).find(|rules| rules.state_version() == number)
+    (1..).map_while(Rules::from_number).find(|rules| rules.state_version() == number)
 }
 
 /// The header of an encoded state. It identifies the format version, cluster, epoch, committee and genesis,
@@ -32,7 +32,7 @@ struct EncodedStateHeader {
 }
 
 impl EncodedStateHeader {
-    fn of(genesis: Digest, rules: Rules, committee: &Committee) -> Self {
+    fn new(genesis: Digest, rules: Rules, committee: &Committee) -> Self {
         let keys: Vec<PublicKey> = committee.iter().map(|(_, key)| *key).collect();
         Self {
             version: rules.state_version(),
@@ -47,13 +47,13 @@ impl EncodedStateHeader {
 /// Data that is derived from the genesis and the root is represented by its digest.
 impl BorshSerialize for ReplicatedState {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
-        EncodedStateHeader::of(self.initial_genesis_digest, self.genesis.rules, &self.committee)
+        EncodedStateHeader::new(self.initial_genesis_digest, self.genesis.rules, &self.committee)
             .serialize(writer)?;
         if self.genesis.rules.reconfigures_within_an_epoch() {
             let Genesis { parameters, targets, sources, .. } = &self.genesis;
             (parameters, targets, sources, &self.sliding_counts).serialize(writer)?;
         }
-        self.genesis.declared().serialize(writer)?;
+        self.genesis.declared_policies().serialize(writer)?;
         if self.genesis.rules.reports_carry_a_selection() {
             self.selections.serialize(writer)?;
         }
@@ -71,11 +71,11 @@ impl ReplicatedState {
     ///
     /// # Errors
     /// Returns a [`RestoreError`] if the bytes are malformed, inconsistent or from a different cluster.
-    pub fn restored(&self, bytes: &mut &[u8]) -> Result<Self, RestoreError> {
+    pub fn decode_state(&self, bytes: &mut &[u8]) -> Result<Self, RestoreError> {
         let Self { initial_genesis_digest, genesis, former_committees, committee, operators, .. } = self;
         let written = *bytes;
         if read::<EncodedStateHeader>(bytes)?
-            != EncodedStateHeader::of(*initial_genesis_digest, genesis.rules, committee)
+            != EncodedStateHeader::new(*initial_genesis_digest, genesis.rules, committee)
         {
             return Err(RestoreError::Foreign);
         }
@@ -87,7 +87,7 @@ impl ReplicatedState {
         let policies: Vec<_> = read(bytes)?;
         let genesis = Genesis::new(genesis.rules, parameters, targets, sources).with_policies(&policies)?;
         genesis.check()?;
-        let mut selections = Selections::new(&genesis);
+        let mut selections = SeriesSelectionHistory::new(&genesis);
         if genesis.rules.reports_carry_a_selection() {
             selections.restore(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))?;
         }
@@ -166,5 +166,13 @@ impl io::Write for ComparingWriter<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ReplicatedState {
+    pub fn restored(&self, bytes: &mut &[u8]) -> Result<Self, RestoreError> {
+        self.decode_state(bytes)
     }
 }

@@ -3,8 +3,8 @@
 use super::ReplicatedState;
 use crate::{
     evidence::{
-        EvidenceClaim, EvidenceError, StatementSlot, VerifiedEvidence, false_signature, is_entitled,
-        is_known_to,
+        EvidenceClaim, EvidenceError, StatementSlot, VerifiedEvidence, first_invalid_signature,
+        is_proposer_entitled, is_supported_by_rules,
     },
     log::{change::FoldChange, refusal::EvidenceRefusal},
 };
@@ -30,7 +30,7 @@ impl ReplicatedState {
     ///
     /// # Errors
     /// Returns an [`EvidenceRefusal`] if the evidence would prove nothing new (rules FOLD-V2, FOLD-V3).
-    pub fn admits(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
+    pub fn check_evidence_admissible(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
         if self.has_conduct() { self.conduct.check_admissible(claim) } else { self.evidence.check(claim) }
     }
 
@@ -39,7 +39,7 @@ impl ReplicatedState {
     ///
     /// # Errors
     /// Returns an [`EvidenceRefusal`] if the evidence fails one of the rules FOLD-V1 to FOLD-V4.
-    pub fn judge(&self, evidence: Evidence) -> Result<VerifiedEvidence, EvidenceRefusal> {
+    pub fn verify_evidence(&self, evidence: Evidence) -> Result<VerifiedEvidence, EvidenceRefusal> {
         self.verify_evidence_at(evidence, None)
     }
 
@@ -49,11 +49,11 @@ impl ReplicatedState {
         index: Option<u16>,
     ) -> Result<VerifiedEvidence, EvidenceRefusal> {
         let not_verified = |error: EvidenceError| EvidenceRefusal::NotVerified(error.to_string());
-        if !is_known_to(&evidence, self.genesis.rules) {
+        if !is_supported_by_rules(&evidence, self.genesis.rules) {
             return Err(not_verified(EvidenceError::NoStatement));
         }
-        let claim = EvidenceClaim::of(&evidence, &self.committee).map_err(not_verified)?;
-        self.admits(&claim)?;
+        let claim = EvidenceClaim::from_evidence(&evidence, &self.committee).map_err(not_verified)?;
+        self.check_evidence_admissible(&claim)?;
         let is_known = match &claim.slot {
             StatementSlot::Plan { target, .. } => self.has_target(target),
             StatementSlot::Head { shard, .. } => self.has_shard(shard),
@@ -67,14 +67,27 @@ impl ReplicatedState {
             return Err(EvidenceRefusal::UnknownSubject(claim.slot)); // FOLD-V4
         }
         // FOLD-V5
-        let verified = VerifiedEvidence::verify_at(evidence, index, &self.committee).map_err(not_verified)?;
+        let verified = VerifiedEvidence::verify_with_signature_index(evidence, index, &self.committee)
+            .map_err(not_verified)?;
         let (evidence, committee) = (verified.evidence(), &self.committee);
         if !self.has_conduct()
-            && !is_entitled(evidence, committee)
-            && false_signature(evidence, committee).is_none()
+            && !is_proposer_entitled(evidence, committee)
+            && first_invalid_signature(evidence, committee).is_none()
         {
             return Err(not_verified(EvidenceError::CertificatesVerify)); // FOLD-V1
         }
         Ok(verified)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ReplicatedState {
+    pub fn admits(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
+        self.check_evidence_admissible(claim)
+    }
+
+    pub fn judge(&self, evidence: Evidence) -> Result<VerifiedEvidence, EvidenceRefusal> {
+        self.verify_evidence(evidence)
     }
 }

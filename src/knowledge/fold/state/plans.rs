@@ -20,7 +20,7 @@ use quorate_types::{Digest, Envelope, EnvelopeError, TargetId, UnixMillis};
 impl ReplicatedState {
     pub(super) fn apply_certified_plan(&mut self, envelope: &[u8], changes: &mut Vec<FoldChange>) {
         let envelope = Envelope::from_json(envelope).map_err(CertificateError::from);
-        if let Some(plan) = envelope.as_ref().ok().and_then(|envelope| self.copy_of_newest(envelope)) {
+        if let Some(plan) = envelope.as_ref().ok().and_then(|envelope| self.duplicate_plan_digest(envelope)) {
             // FOLD-P2
             changes.push(FoldChange::PlanRefused { plan: Some(plan), why: PlanRefusal::Duplicate });
             return;
@@ -49,7 +49,7 @@ impl ReplicatedState {
 
     /// Returns the plan's digest if the envelope contains a copy of its target's newest logged plan, with any
     /// set of signers (FOLD-P2).
-    fn copy_of_newest(&self, envelope: &Envelope) -> Option<Digest> {
+    fn duplicate_plan_digest(&self, envelope: &Envelope) -> Option<Digest> {
         let body = self.genesis.rules.refuses_duplicate_plans_first().then(|| envelope.unverified_body())?;
         let plan: Plan = serde_json::from_slice(body).ok()?;
         let newest = self.targets.state(self.genesis.target_index(&plan.target)?)?.newest_plan;
@@ -76,7 +76,7 @@ impl ReplicatedState {
         if permit.is_stopped() {
             return Err(PlanRefusal::Stopped); // FOLD-O7
         }
-        if plan.seq <= permit.lifted() {
+        if plan.seq <= permit.resumed_in_cycle() {
             return Err(PlanRefusal::BeforeResume); // FOLD-O7
         }
         let seen = newest_values(&self.histories)(policy); // FOLD-E3
@@ -84,7 +84,8 @@ impl ReplicatedState {
         let superseded = self.targets.log_plan(index, (policy, seen), certified, genesis, operations, now)?;
         let policy = self.genesis.policies.get(policy).ok_or(PlanRefusal::UnknownPolicy)?;
         // FOLD-O6, FOLD-G1
-        self.operations.plan_logged(index, PlanApprovals::for_plan(plan, certified.digest(), policy));
+        self.operations
+            .set_mode_for_new_plan(index, PlanApprovals::for_plan(plan, certified.digest(), policy));
         self.update_resumable(index);
         Ok((index, now, superseded))
     }
@@ -120,21 +121,22 @@ impl ReplicatedState {
         let index = self.genesis.target_index(id).ok_or(ReceiptRefusal::UnknownTarget)?; // FOLD-A1
         let target = self.genesis.targets.get(index).ok_or(ReceiptRefusal::UnknownTarget)?;
         let permit = self.operations.target(index).ok_or(ReceiptRefusal::UnknownTarget)?;
-        let verified = VerifiedReceipt::verify_of_any(envelope, permit.agents(), self.committee.cluster())
-            .map_err(|error| match error {
-                ReceiptError::Envelope(EnvelopeError::UnknownKey(key)) => ReceiptRefusal::UnboundKey(key),
-                other @ (ReceiptError::Envelope(_)
-                | ReceiptError::Signatures(_)
-                | ReceiptError::Body(_)
-                | ReceiptError::WrongCluster { .. }) => ReceiptRefusal::NotVerified(other.to_string()),
-            })?; // FOLD-A1
+        let verified =
+            VerifiedReceipt::verify_with_any_key(envelope, permit.agents(), self.committee.cluster())
+                .map_err(|error| match error {
+                    ReceiptError::Envelope(EnvelopeError::UnknownKey(key)) => ReceiptRefusal::UnboundKey(key),
+                    other @ (ReceiptError::Envelope(_)
+                    | ReceiptError::Signatures(_)
+                    | ReceiptError::Body(_)
+                    | ReceiptError::WrongCluster { .. }) => ReceiptRefusal::NotVerified(other.to_string()),
+                })?; // FOLD-A1
         let receipt = verified.receipt();
         self.targets.check_receipt(index, target, receipt)?; // FOLD-A1, FOLD-A2
         let digest = verified.digest();
         if self.targets.has_recent_receipt(index, digest) {
             return Err(ReceiptRefusal::Replayed); // FOLD-A3
         }
-        let taken = self.operations.take_receipt_counter(index, verified.signer(), receipt.counter);
+        let taken = self.operations.consume_receipt_counter(index, verified.signer(), receipt.counter);
         let turn = taken.ok_or(ReceiptRefusal::Replayed)?; // FOLD-A3
         let fact = (turn == ReceiptOrder::Newest).then(|| self.observe_receipt(index, receipt)).flatten();
         let is_applied = self.targets.log_receipt(index, receipt, digest, turn); // FOLD-A4

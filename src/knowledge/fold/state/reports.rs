@@ -116,9 +116,10 @@ impl ReplicatedState {
                     *reading = IndicatorReading::Unknown; // MERGE-12
                 }
             }
-            let effects = self.targets.settle_effects(&closed, &self.genesis, &self.operations); // FOLD-E1
+            // FOLD-E1
+            let effects = self.targets.evaluate_due_plans(&closed, &self.genesis, &self.operations);
             // FOLD-D1
-            let contradicted = self.targets.compare_claims(&closed, &self.genesis, size, is_partial);
+            let contradicted = self.targets.check_reported_states(&closed, &self.genesis, size, is_partial);
             let scored = self.targets.score_advice(&closed, &self.genesis); // FOLD-E8
             changes.push(FoldChange::WindowClosed(closed));
             changes.extend(effects.into_iter().chain(contradicted).chain(scored));
@@ -139,7 +140,9 @@ impl ReplicatedState {
         let named = self.genesis.named_sources();
         let summaries: Vec<_> =
             closing.reports.iter().map(|(replica, held)| (*replica, &*held.summary)).collect();
-        let is_read = |key: &SeriesKey| named.contains(&key.source) || self.selections.current().names(key);
+        let is_read = |key: &SeriesKey| {
+            named.contains(&key.source) || self.selections.current().is_read_by_selector(key)
+        };
         let uneven = uneven_telemetry::compare(&summaries, is_read, size);
         let counted = CountedReports::new(self.genesis.rules, size, reports, named);
         let indicators = self.genesis.indicators().zip(increase_modes(&self.genesis.policies));
@@ -152,12 +155,12 @@ impl ReplicatedState {
                     merged = require_progress(merged); // FOLD-R8
                 }
                 let merged =
-                    self.sliding_counts.count(&self.genesis, index, (closing.window, finality), merged);
-                memory.read(
+                    self.sliding_counts.add_and_sum(&self.genesis, index, (closing.window, finality), merged);
+                memory.update_and_read(
                     closing.window,
                     finality,
                     merged,
-                    counted.awaits(&indicator.selector),
+                    counted.has_awaited_series(&indicator.selector),
                     &self.genesis,
                 )
             });
@@ -190,7 +193,7 @@ impl ReplicatedState {
         let compared = policies.filter_map(|(index, policy)| match &policy.condition {
             Condition::Expression { others, .. } if !others.is_empty() => {
                 let compared: Vec<_> = std::iter::once(&policy.indicator).chain(others).collect();
-                Some((index, counted.by_report(&compared)?))
+                Some((index, counted.values_per_report(&compared)?))
             }
             Condition::Expression { .. }
             | Condition::Threshold { .. }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::ReplicatedState;
 use crate::{
-    fold::{target_controls::TargetControls, tracking::Belief},
+    fold::{target_controls::TargetControls, tracking::TargetView},
     log::{change::FoldChange, refusal::ReceiptRefusal},
     windows::restraints::TemplateHalt,
 };
@@ -19,13 +19,13 @@ use quorate_types::{Digest, TargetId, UnixMillis};
 impl ReplicatedState {
     /// Returns the cluster's current view of the target at this index.
     #[must_use]
-    pub fn belief(&self, index: usize) -> Option<Belief> {
+    pub fn target_view(&self, index: usize) -> Option<TargetView> {
         self.targets.belief(index)
     }
 
     /// Returns the policy templates that were halted because their plans failed or were undone, by name.
     #[must_use]
-    pub const fn halts(&self) -> &BTreeMap<String, TemplateHalt> {
+    pub const fn halted_templates(&self) -> &BTreeMap<String, TemplateHalt> {
         self.targets.halts()
     }
 
@@ -100,8 +100,11 @@ impl ReplicatedState {
 
     /// Updates whether the target at this index is in the set of targets that need a resume (FOLD-S10).
     pub(super) fn update_resumable(&mut self, index: usize) {
-        let is_named =
-            || self.halts().values().any(|halt| halt.targets.contains(&self.genesis.targets[index].id));
+        let is_named = || {
+            self.halted_templates()
+                .values()
+                .any(|halt| halt.targets.contains(&self.genesis.targets[index].id))
+        };
         if self.targets.needs_resume(index) || is_named() {
             self.operations.resumable.insert(index);
         } else {

@@ -1,10 +1,10 @@
 //! Ends an epoch and derives the next epoch's initial state (rules FOLD-N1 to FOLD-N9).
 
-use super::{EpochContext, EvidenceLog, ReplicatedState, encoding::rules_of};
+use super::{EpochContext, EvidenceLog, ReplicatedState, encoding::encoded_rules_version};
 use crate::{
     fold::{
         conduct::is_standby,
-        next_root::{check_ordered, judge_root},
+        next_root::{check_root_may_be_ordered, verify_next_root},
         restore_error::RestoreError,
     },
     log::{change::FoldChange, refusal::RootRefusal},
@@ -24,9 +24,14 @@ impl ReplicatedState {
         }
         let parties =
             EpochContext { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };
-        let judged =
-            judge_root(envelope, parties, self.initial_genesis_digest, &self.operations, self.agreed.now());
-        match judged.and_then(|next| check_ordered(&next, parties).map(|()| next)) {
+        let judged = verify_next_root(
+            envelope,
+            parties,
+            self.initial_genesis_digest,
+            &self.operations,
+            self.agreed.now(),
+        );
+        match judged.and_then(|next| check_root_may_be_ordered(&next, parties).map(|()| next)) {
             Ok(next) => {
                 self.next_root = Some(Box::new(next.clone()));
                 FoldChange::EpochEnded(Box::new(next))
@@ -37,7 +42,7 @@ impl ReplicatedState {
 
     /// Returns the committee, operators and genesis digest against which the next root is verified.
     #[must_use]
-    pub const fn before(&self) -> PredecessorRoot<'_> {
+    pub const fn as_predecessor(&self) -> PredecessorRoot<'_> {
         PredecessorRoot {
             committee: &self.committee,
             operators: &self.operators,
@@ -53,14 +58,14 @@ impl ReplicatedState {
 
     /// Returns this state with its epoch marked as ended by the root `next`.
     #[must_use]
-    pub fn ended_by(self, next: VerifiedRoot) -> Self {
+    pub fn with_next_root(self, next: VerifiedRoot) -> Self {
         Self { next_root: Some(Box::new(next)), ..self }
     }
 
     /// Returns this state with the cluster's history set: `initial_genesis_digest` is the digest of the
     /// original genesis, and `former_committees` lists the committees of earlier epochs, oldest first.
     #[must_use]
-    pub fn after(self, initial_genesis_digest: Digest, former_committees: Vec<Committee>) -> Self {
+    pub fn with_history(self, initial_genesis_digest: Digest, former_committees: Vec<Committee>) -> Self {
         Self { initial_genesis_digest, former_committees, ..self }
     }
 
@@ -76,17 +81,18 @@ impl ReplicatedState {
     ) -> Result<Self, RestoreError> {
         let mut ended = self.clone();
         ended.former_committees.pop();
-        ended.genesis.rules = rules_of(bytes).ok_or(RestoreError::Foreign)?;
+        ended.genesis.rules = encoded_rules_version(bytes).ok_or(RestoreError::Foreign)?;
         (ended.committee, ended.operators) = (before.committee().clone(), before.operators().clone());
-        let mut begun = ended.restored(bytes)?.succeeded(self.committee.clone(), self.operators.clone());
+        let mut begun =
+            ended.decode_state(bytes)?.into_next_epoch(self.committee.clone(), self.operators.clone());
         begun.genesis.rules = self.genesis.rules; // FOLD-N7
-        begun.apply_epoch_parameters(EpochParameters::of(&self.genesis.parameters)); // FOLD-N9
+        begun.apply_epoch_parameters(EpochParameters::from_parameters(&self.genesis.parameters)); // FOLD-N9
         Ok(begun)
     }
 
     fn apply_epoch_parameters(&mut self, parameters: EpochParameters) {
         let before = self.genesis.parameters.window;
-        self.genesis = self.genesis.clone().with(parameters);
+        self.genesis = self.genesis.clone().with_epoch_parameters(parameters);
         self.targets.invalidate_rosters();
         let window = self.genesis.parameters.window;
         if before != window {
@@ -100,7 +106,7 @@ impl ReplicatedState {
     /// Converts the final state of an epoch into the initial state of the next epoch, which has the given
     /// committee and operators.
     #[must_use]
-    pub fn succeeded(mut self, committee: Committee, operators: Operators) -> Self {
+    pub fn into_next_epoch(mut self, committee: Committee, operators: Operators) -> Self {
         self.agreed = self.agreed.for_next_epoch(&self.committee, &committee); // FOLD-N1
         self.windows.clear_reports(); // FOLD-N2
         self.evidence = EvidenceLog::default(); // FOLD-N4
@@ -128,6 +134,26 @@ impl ReplicatedState {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl ReplicatedState {
+    #[must_use]
+    pub const fn before(&self) -> PredecessorRoot<'_> {
+        self.as_predecessor()
+    }
+
+    #[must_use]
+    pub fn ended_by(self, next: VerifiedRoot) -> Self {
+        self.with_next_root(next)
+    }
+
+    #[must_use]
+    pub fn after(self, initial_genesis_digest: Digest, former_committees: Vec<Committee>) -> Self {
+        self.with_history(initial_genesis_digest, former_committees)
+    }
+
+    #[must_use]
+    pub fn succeeded(self, committee: Committee, operators: Operators) -> Self {
+        self.into_next_epoch(committee, operators)
+    }
+
     pub fn begun(&self, before: &VerifiedRoot, bytes: &mut &[u8]) -> Result<Self, RestoreError> {
         self.restore_from_previous_epoch(before, bytes)
     }

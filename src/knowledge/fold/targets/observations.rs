@@ -10,7 +10,7 @@ use crate::{
         operations::OperatorState,
         record::observations::ManualChange,
         sliding_counts::SlidingCounts,
-        tracking::{Belief, ObservationTime, TargetTrackingState},
+        tracking::{ObservationTime, TargetTrackingState, TargetView},
     },
     log::change::{FoldChange, TargetFact},
     windows::restraints::{Restraints, TargetRestraints, TemplateHalt},
@@ -23,7 +23,7 @@ use quorate_documents::{
 };
 use quorate_types::{Digest, TargetId, UnixMillis};
 
-fn change(target: &TargetId, fact: TargetFact) -> FoldChange {
+fn target_fact_change(target: &TargetId, fact: TargetFact) -> FoldChange {
     FoldChange::Target { target: target.clone(), fact: Box::new(fact) }
 }
 
@@ -44,7 +44,7 @@ impl TargetTable {
         Ok(())
     }
 
-    pub(in crate::fold) fn belief(&self, index: usize) -> Option<Belief> {
+    pub(in crate::fold) fn belief(&self, index: usize) -> Option<TargetView> {
         self.records.get(index).map(super::TargetRecord::belief)
     }
 
@@ -65,7 +65,7 @@ impl TargetTable {
         now: UnixMillis,
     ) -> Option<FoldChange> {
         let (record, target) = self.records.get_mut(index).zip(genesis.targets.get(index))?;
-        if !record.belief().is_news(&target.kind, observation) {
+        if !record.belief().would_change_state(&target.kind, observation) {
             return None;
         }
         let before = record.state.state;
@@ -80,7 +80,7 @@ impl TargetTable {
         if let Some(policy) = setback_for {
             self.setbacks.record(&policy, &target.id, now, genesis);
         }
-        Some(change(&target.id, fact))
+        Some(target_fact_change(&target.id, fact))
     }
 
     /// Treats a receipt as an observation (FOLD-S2). Call it before [`Self::log_receipt`], and only for a
@@ -98,7 +98,7 @@ impl TargetTable {
         if let Some(policy) = setback_for {
             self.setbacks.record(&policy, &receipt.target, now, genesis);
         }
-        Some(change(&receipt.target, fact))
+        Some(target_fact_change(&receipt.target, fact))
     }
 
     /// Withdraws the plans that have had no receipt for too long (FOLD-S7). Returns the index of each
@@ -114,8 +114,10 @@ impl TargetTable {
             let Some(record) = self.records.get_mut(index) else { continue };
             if record.track_unanswered(operations.target(index), now, genesis) {
                 operations.withdraw(index);
-                withdrawn
-                    .push((index, change(&target.id, TargetFact::PlanWithdrawn(record.state.newest_seq))));
+                withdrawn.push((
+                    index,
+                    target_fact_change(&target.id, TargetFact::PlanWithdrawn(record.state.newest_seq)),
+                ));
             }
         }
         withdrawn
@@ -134,7 +136,9 @@ impl TargetTable {
             instances.filter(has_changed).count()
         };
         let halted = self.setbacks.halt(now, genesis, changed).into_iter();
-        halted.map(|(template, target)| change(&target, TargetFact::HaltedTemplate(template))).collect()
+        halted
+            .map(|(template, target)| target_fact_change(&target, TargetFact::HaltedTemplate(template)))
+            .collect()
     }
 
     /// Restarts the policy templates that were halted because of `target`, after an operator resumes it
@@ -180,7 +184,7 @@ impl TargetTable {
         Restraints {
             targets: tracked.collect(),
             halts: self.setbacks.halts.clone(),
-            answered: spans.answered_policies(genesis, answered_until).collect(),
+            answered: spans.policies_with_handled_events(genesis, answered_until).collect(),
         }
     }
 }

@@ -2,7 +2,7 @@
 //! FOLD-G7).
 
 use super::{
-    operators::{ANA, BEA, BOB, plan_refusal, refused, resume, stop},
+    operators::{ANA, BEA, BOB, operator_refusal, plan_refusal, resume, stop},
     *,
 };
 use crate::{
@@ -23,13 +23,13 @@ fn plan_needing_approvals(needed: u32, of_owner: OwnersApproval) -> (FoldHarness
     let action = genesis.policies[0].action.as_mut().expect("the policy has an action");
     action.verify_within = Millis::from_secs(60);
     action.controls.approvals = Approvals { needed, within: Millis::from_secs(APPROVAL_SECS), of_owner };
-    let mut replicas = FoldHarness::with(4, genesis);
-    replicas.all_tick(START_SECS);
-    replicas.full_window(100, &summary(&[("queue", 200)]));
+    let mut replicas = FoldHarness::with_genesis(4, genesis);
+    replicas.tick_all_replicas(START_SECS);
+    replicas.close_window_with_all_reports(100, &summary(&[("queue", 200)]));
     let verify_by = at(START_SECS + 12 + APPROVAL_SECS + 60);
     let mut plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS + 12);
     plan.verify.by = verify_by;
-    let logged = replicas.log(&plan);
+    let logged = replicas.log_plan(&plan);
     assert_eq!(plan_refusal(&logged), None);
     let expected = if needed > 0 { Mode::Waiting } else { Mode::Act };
     assert_eq!(heads(&logged)[0].targets[1].mode, expected);
@@ -52,9 +52,9 @@ fn not_awaited_reason(refusal: Option<OperatorRefusal>) -> Option<ApprovalRefusa
     }
 }
 
-/// FOLD-G1 and FOLD-G3.
+/// Checks rules FOLD-G1 and FOLD-G3.
 #[test]
-fn a_plan_acts_once_operators_of_enough_owners_have_approved_it() {
+fn a_plan_may_be_applied_once_operators_of_enough_owners_have_approved_it() {
     use OwnersApproval::{Optional, Required};
     // Each row: the number of approvals needed, whether the pool's owner must approve, and the approving
     // operators with the mode after each approval. `None` means that the approval is refused because that
@@ -75,12 +75,12 @@ fn a_plan_acts_once_operators_of_enough_owners_have_approved_it() {
             let applied = replicas.submit_request(*operator, counter, approve(&plan));
             match expected {
                 Some(mode) => {
-                    assert_eq!(refused(&applied), None, "{what}");
+                    assert_eq!(operator_refusal(&applied), None, "{what}");
                     let line = &heads(&applied)[0].targets[1];
                     assert_eq!((line.mode, line.plan), (*mode, digest(&plan)), "{what}: a head follows");
                 }
                 None => {
-                    let refusal = refused(&applied);
+                    let refusal = operator_refusal(&applied);
                     let is_known = matches!(refusal, Some(OperatorRefusal::OwnerHasApproved { .. }));
                     assert!(is_known, "{what}: {refusal:?}");
                     assert_eq!(replicas.modes()[1], Mode::Waiting, "{what}");
@@ -90,11 +90,11 @@ fn a_plan_acts_once_operators_of_enough_owners_have_approved_it() {
     }
 }
 
-/// FOLD-G1.
+/// Checks rule FOLD-G1.
 #[test]
 fn a_rollback_needs_no_approval() {
     let (mut replicas, plan) = plan_needing_approvals(2, OwnersApproval::Optional);
-    replicas.cycles_until(2);
+    replicas.run_until_cycle(2);
     let back = Plan {
         seq: CycleNumber::new(2),
         prev: digest(&plan),
@@ -103,49 +103,52 @@ fn a_rollback_needs_no_approval() {
         reason: PlanReason::Rollback,
         ..plan
     };
-    let logged = replicas.log(&back);
+    let logged = replicas.log_plan(&back);
     assert_eq!((plan_refusal(&logged), replicas.modes()[1]), (None, Mode::Act));
 }
 
-/// FOLD-G2.
+/// Checks rule FOLD-G2.
 #[test]
 fn a_decision_that_is_late_or_for_another_plan_is_refused_with_a_reason() {
     let (mut replicas, plan) = plan_needing_approvals(1, OwnersApproval::Optional);
     let other = Plan { seq: CycleNumber::new(9), ..plan.clone() };
     let unknown = OperatorAction::Approve { target: target_id("none"), plan: digest(&plan) };
     assert_eq!(
-        refused(&replicas.submit_request(ANA, 1, unknown)),
+        operator_refusal(&replicas.submit_request(ANA, 1, unknown)),
         Some(OperatorRefusal::UnknownTarget(target_id("none")))
     );
     let elsewhere = OperatorAction::Approve { target: target_id("dag"), plan: digest(&plan) };
     assert_eq!(
-        not_awaited_reason(refused(&replicas.submit_request(ANA, 2, elsewhere))),
+        not_awaited_reason(operator_refusal(&replicas.submit_request(ANA, 2, elsewhere))),
         Some(ApprovalRefusal::NoneNeeded)
     );
     for request in [approve(&other), reject(&other)] {
         let counter = replicas.state.operations().counter(operator_key(ANA)) + 1;
         let expected = Some(ApprovalRefusal::OtherPlan(digest(&plan)));
-        assert_eq!(not_awaited_reason(refused(&replicas.submit_request(ANA, counter, request))), expected);
+        assert_eq!(
+            not_awaited_reason(operator_refusal(&replicas.submit_request(ANA, counter, request))),
+            expected
+        );
     }
     assert_eq!(replicas.modes()[1], Mode::Waiting);
     // The approval period starts when the plan is issued and includes its last instant.
     let end = START_SECS + 12 + APPROVAL_SECS;
     let mut in_time = replicas.clone();
-    in_time.all_tick(end);
+    in_time.tick_all_replicas(end);
     in_time.submit_accepted(BEA, 1, approve(&plan));
     assert_eq!(in_time.modes()[1], Mode::Act);
     assert_eq!(
-        not_awaited_reason(refused(&in_time.submit_request(ANA, 9, approve(&plan)))),
+        not_awaited_reason(operator_refusal(&in_time.submit_request(ANA, 9, approve(&plan)))),
         Some(ApprovalRefusal::Given)
     );
     assert_eq!(
-        not_awaited_reason(refused(&in_time.submit_request(ANA, 10, reject(&plan)))),
+        not_awaited_reason(operator_refusal(&in_time.submit_request(ANA, 10, reject(&plan)))),
         Some(ApprovalRefusal::Given)
     );
-    replicas.all_tick(end + 1);
+    replicas.tick_all_replicas(end + 1);
     let late = Some(ApprovalRefusal::TooLate(at(end)));
-    assert_eq!(not_awaited_reason(refused(&replicas.submit_request(BEA, 1, approve(&plan)))), late);
-    assert_eq!(not_awaited_reason(refused(&replicas.submit_request(BEA, 2, reject(&plan)))), late);
+    assert_eq!(not_awaited_reason(operator_refusal(&replicas.submit_request(BEA, 1, approve(&plan)))), late);
+    assert_eq!(not_awaited_reason(operator_refusal(&replicas.submit_request(BEA, 2, reject(&plan)))), late);
     assert_eq!(replicas.modes()[1], Mode::Waiting);
 }
 
@@ -153,7 +156,7 @@ fn operator_key(operator: usize) -> quorate_types::KeyId {
     quorate_documents::fixtures::operator_keys()[operator].public().id()
 }
 
-/// FOLD-G4.
+/// Checks rule FOLD-G4.
 #[test]
 fn any_operator_can_reject_a_plan_awaiting_approval() {
     let (mut replicas, plan) = plan_needing_approvals(2, OwnersApproval::Optional);
@@ -162,33 +165,33 @@ fn any_operator_can_reject_a_plan_awaiting_approval() {
     let applied = replicas.submit_accepted(BOB, 1, reject(&plan));
     assert_eq!(heads(&applied)[0].targets[1].mode, Mode::Waiting);
     assert_eq!(
-        settled_effect(&[applied]),
+        first_evaluated_effect(&[applied]),
         Some(PlanEffect::Inconclusive),
         "a rejected plan is never applied"
     );
     assert_eq!(
-        not_awaited_reason(refused(&replicas.submit_request(BEA, 1, approve(&plan)))),
+        not_awaited_reason(operator_refusal(&replicas.submit_request(BEA, 1, approve(&plan)))),
         Some(ApprovalRefusal::Refused)
     );
     assert_eq!(replicas.modes()[1], Mode::Waiting);
-    let closed = replicas.full_window(101, &summary(&[("queue", 500)]));
+    let closed = replicas.close_window_with_all_reports(101, &summary(&[("queue", 500)]));
     let pool = replicas.state.snapshot(&closed).targets[&target_id("pool")].clone();
     assert_eq!(pool.changing_until, None);
     assert_eq!(Some(pool.recent_plans[0].at), now, "cooldowns start at the rejection");
 }
 
-/// FOLD-G5.
+/// Checks rule FOLD-G5.
 #[test]
 fn a_plan_cannot_be_approved_after_a_stop() {
     let (mut replicas, plan) = plan_needing_approvals(1, OwnersApproval::Optional);
     replicas.submit_accepted(ANA, 1, stop(&["pool"]));
     assert_eq!(
-        not_awaited_reason(refused(&replicas.submit_request(BEA, 1, approve(&plan)))),
+        not_awaited_reason(operator_refusal(&replicas.submit_request(BEA, 1, approve(&plan)))),
         Some(ApprovalRefusal::Stopped)
     );
     replicas.submit_accepted(ANA, 2, resume(&["pool"]));
     assert_eq!(
-        not_awaited_reason(refused(&replicas.submit_request(BEA, 2, approve(&plan)))),
+        not_awaited_reason(operator_refusal(&replicas.submit_request(BEA, 2, approve(&plan)))),
         Some(ApprovalRefusal::Stopped)
     );
     assert_eq!(replicas.modes()[1], Mode::Hold);
@@ -199,31 +202,31 @@ fn a_plan_cannot_be_approved_after_a_stop() {
     assert_eq!(replicas.modes()[1], Mode::Hold);
 }
 
-/// FOLD-G7.
+/// Checks rule FOLD-G7.
 #[test]
 fn a_plan_stops_awaiting_approval_when_its_policy_changes() {
     let (mut replicas, plan) = plan_needing_approvals(1, OwnersApproval::Optional);
     let mut wanted = replicas.state.genesis().policies.clone();
     wanted[0].action.as_mut().expect("the policy has an action").cooldown = Millis::from_secs(61);
     let applied = replicas.change_policies(1, &wanted);
-    assert_eq!(settled_effect(&[applied]), Some(PlanEffect::Inconclusive), "FOLD-F3");
+    assert_eq!(first_evaluated_effect(&[applied]), Some(PlanEffect::Inconclusive), "FOLD-F3");
     assert_eq!(
-        not_awaited_reason(refused(&replicas.submit_request(BEA, 9, approve(&plan)))),
+        not_awaited_reason(operator_refusal(&replicas.submit_request(BEA, 9, approve(&plan)))),
         Some(ApprovalRefusal::Outdated)
     );
-    let closed = replicas.full_window(101, &summary(&[("queue", 500)]));
+    let closed = replicas.close_window_with_all_reports(101, &summary(&[("queue", 500)]));
     assert_eq!(replicas.state.snapshot(&closed).awaiting.len(), 0);
 }
 
 /// Returns the first plan effect that was evaluated in these changes, if any.
-fn settled_effect(applied: &[AppliedChanges]) -> Option<PlanEffect> {
+fn first_evaluated_effect(applied: &[AppliedChanges]) -> Option<PlanEffect> {
     applied.iter().flat_map(|applied| &applied.changes).find_map(|change| {
         let FoldChange::EffectSettled { effect, .. } = change else { return None };
         Some(*effect)
     })
 }
 
-/// FOLD-G6.
+/// Checks rule FOLD-G6.
 #[test]
 fn the_evaluation_period_starts_at_approval() {
     let (mut replicas, plan) = plan_needing_approvals(1, OwnersApproval::Optional);
@@ -232,7 +235,7 @@ fn the_evaluation_period_starts_at_approval() {
         let summary = summary(&[("queue", value)]);
         let applied: Vec<AppliedChanges> =
             (0..4).map(|replica| replicas.report(replica, window, seconds, &summary)).collect();
-        settled_effect(&applied)
+        first_evaluated_effect(&applied)
     };
     // While the plan awaits approval, the queue grows from 200 to 500.
     for number in 101..110 {
@@ -252,14 +255,14 @@ fn the_evaluation_period_starts_at_approval() {
     );
 }
 
-/// FOLD-G6.
+/// Checks rule FOLD-G6.
 #[test]
 fn an_unapproved_plan_is_inconclusive_and_not_a_failure() {
     let (mut replicas, _) = plan_needing_approvals(2, OwnersApproval::Optional);
     let mut effect = None;
     let mut pool = None;
     for number in 101..140 {
-        let closed = replicas.full_window(number, &summary(&[("queue", 500)]));
+        let closed = replicas.close_window_with_all_reports(number, &summary(&[("queue", 500)]));
         let snapshot = replicas.state.snapshot(&closed);
         let waits = snapshot.awaiting.get(&target_id("pool")).copied();
         let is_in_time = closed.closed_at <= at(START_SECS + 12 + APPROVAL_SECS);

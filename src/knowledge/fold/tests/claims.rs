@@ -12,20 +12,20 @@ use quorate_documents::{
 
 impl FoldHarness {
     /// Sets up a pool that is measured by two series and whose agent reports 12 slots.
-    fn with_claim() -> (Self, Plan) {
-        Self::with_claim_for_source(None)
+    fn with_reported_slots() -> (Self, Plan) {
+        Self::with_reported_slots_for_source(None)
     }
 
-    /// Like [`Self::with_claim`], but restricts the series to `source`.
-    fn with_claim_for_source(source: Option<&str>) -> (Self, Plan) {
+    /// Like [`Self::with_reported_slots`], but restricts the series to `source`.
+    fn with_reported_slots_for_source(source: Option<&str>) -> (Self, Plan) {
         let mut genesis = genesis();
         let source = source.map(|name| SourceId::new(name).expect("a valid name"));
         let seen = |name| Selector { source: source.clone(), ..indicator(name).selector };
         genesis.targets[1].seen = ["open", "busy"].map(seen).to_vec();
-        let mut replicas = Self::with(4, genesis);
-        replicas.all_tick(START_SECS);
+        let mut replicas = Self::with_genesis(4, genesis);
+        replicas.tick_all_replicas(START_SECS);
         let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
-        assert_eq!(plan_refusal(&replicas.log(&plan)), None);
+        assert_eq!(plan_refusal(&replicas.log_plan(&plan)), None);
         replicas.submit_receipt(&receipt(&plan, 1));
         (replicas, plan)
     }
@@ -47,10 +47,10 @@ impl FoldHarness {
 const CONTRADICTING_VALUES: &[(&str, i64)] = &[("open", 3), ("busy", 5)];
 const MATCHING_VALUES: &[(&str, i64)] = &[("open", 7), ("busy", 5)];
 
-/// FOLD-D3 and FOLD-D4.
+/// Checks rules FOLD-D3 and FOLD-D4.
 #[test]
-fn a_claim_contradicted_for_longer_than_the_maximum_hold_is_a_finding() {
-    let (mut replicas, plan) = FoldHarness::with_claim();
+fn metrics_that_contradict_the_reported_state_for_long_enough_raise_a_finding() {
+    let (mut replicas, plan) = FoldHarness::with_reported_slots();
     // The maximum hold time of a series value, 90 s, is longer than the cooldown.
     for window in 100..109 {
         assert_eq!(replicas.finding_for_window(window, CONTRADICTING_VALUES), None, "{window}");
@@ -72,7 +72,7 @@ fn a_claim_contradicted_for_longer_than_the_maximum_hold_is_a_finding() {
         .finding_for_window(110, &[("open", 12)])
         .expect("a window that lacks one of the series leaves the finding in place");
     assert_eq!((lasts.window, lasts.since), (WindowIndex::new(110), found.since));
-    let closed = replicas.full_window(111, &summary(CONTRADICTING_VALUES));
+    let closed = replicas.close_window_with_all_reports(111, &summary(CONTRADICTING_VALUES));
     let pool = &replicas.state.snapshot(&closed).targets[&target_id("pool")];
     assert!(pool.contradiction.is_some(), "the snapshot includes the contradiction");
     assert_eq!(replicas.finding_for_window(112, MATCHING_VALUES), None);
@@ -88,7 +88,7 @@ fn a_claim_contradicted_for_longer_than_the_maximum_hold_is_a_finding() {
 fn a_sum_over_all_sources_needs_reports_that_missed_nothing() {
     let missed = |sources| MissedSamples::Of(MissedSources { named: sources, ..MissedSources::default() });
     for (source, expected) in [(None, false), (Some("airflow"), true)] {
-        let (mut replicas, _) = FoldHarness::with_claim_for_source(source);
+        let (mut replicas, _) = FoldHarness::with_reported_slots_for_source(source);
         let mut found = 0;
         for window in 100..112 {
             let seen = summary(CONTRADICTING_VALUES);
@@ -111,7 +111,7 @@ fn a_sum_over_all_sources_needs_reports_that_missed_nothing() {
 /// FOLD-D2 and FOLD-E6. Each row: an event halfway through the detection period, and whether the metrics
 /// contradict the agent's reported state at the end of that period.
 #[test]
-fn a_match_a_new_state_or_a_resume_resets_a_contradiction_but_a_repeated_receipt_does_not() {
+fn matching_metrics_a_new_state_or_a_resume_reset_a_mismatch_but_a_repeated_receipt_does_not() {
     type Step = fn(&mut FoldHarness, &Plan);
     let rows: [(&str, Step, bool); 6] = [
         ("nothing", |_, _| {}, true),
@@ -147,7 +147,7 @@ fn a_match_a_new_state_or_a_resume_resets_a_contradiction_but_a_repeated_receipt
         ),
     ];
     for (what, step, expected) in rows {
-        let (mut replicas, plan) = FoldHarness::with_claim();
+        let (mut replicas, plan) = FoldHarness::with_reported_slots();
         for window in 100..105 {
             replicas.finding_for_window(window, CONTRADICTING_VALUES);
         }

@@ -8,7 +8,7 @@ mod threat;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
-use super::{AppliedChanges, FoldHarness, operators::refused, replica_index, summary};
+use super::{AppliedChanges, FoldHarness, operators::operator_refusal, replica_index, summary};
 use crate::{
     conduct::{
         ConductFact, ConductOverview, ConductPattern, ConductResponse, ConductSettings, ConductStatement,
@@ -38,7 +38,7 @@ use quorate_types::{
 /// The counts that an observer records for one peer in one window.
 type PeerWindowCounts = &'static [(ConductCounter, u64)];
 
-const GOOD: PeerWindowCounts = &[(Messages, 10), (VotesAwaited, 8), (ProposalsAwaited, 2)];
+const HEALTHY_COUNTS: PeerWindowCounts = &[(Messages, 10), (VotesAwaited, 8), (ProposalsAwaited, 2)];
 const NO_MESSAGES: PeerWindowCounts =
     &[(VotesAwaited, 2), (VotesWithheld, 2), (ProposalsAwaited, 2), (ProposalsWithheld, 2)];
 const NO_VOTES: PeerWindowCounts = &[(Messages, 4), (VotesAwaited, 8), (VotesWithheld, 8)];
@@ -59,7 +59,7 @@ struct ConductHarness {
 
 impl ConductHarness {
     fn new(n: u8) -> Self {
-        Self::from_replicas(FoldHarness::started(n))
+        Self::from_replicas(FoldHarness::with_agreed_time(n))
     }
 
     fn from_replicas(replicas: FoldHarness) -> Self {
@@ -137,12 +137,12 @@ impl ConductHarness {
     }
 
     fn run_healthy_windows(&mut self, windows: usize) {
-        self.run_windows(windows, |_, _| GOOD);
+        self.run_windows(windows, |_, _| HEALTHY_COUNTS);
     }
 
     /// Closes `windows` windows in which every observer records `seen` for r2.
     fn run_windows_with_r2(&mut self, windows: usize, seen: PeerWindowCounts) {
-        self.run_windows(windows, |_, peer| if peer == 2 { seen } else { GOOD });
+        self.run_windows(windows, |_, peer| if peer == 2 { seen } else { HEALTHY_COUNTS });
     }
 
     /// Returns evidence that `offender` signed two different reports for `window`.
@@ -177,7 +177,7 @@ impl ConductHarness {
             self.counter,
             OperatorAction::Conduct { motion: motion.clone() },
         );
-        refused(&self.record_changes(applied)).as_ref().map(OperatorRefusal::to_string)
+        operator_refusal(&self.record_changes(applied)).as_ref().map(OperatorRefusal::to_string)
     }
 
     fn pass_motion(&mut self, motion: &Motion) {
@@ -218,9 +218,9 @@ fn report_refusal(applied: &AppliedChanges) -> Option<ReportRefusal> {
     })
 }
 
-/// COND-P1.
+/// Checks rule COND-P1.
 #[test]
-fn each_pattern_is_noted_while_it_lasts_and_a_healthy_committee_records_nothing() {
+fn each_kind_of_misbehaviour_is_recorded_while_it_lasts_and_none_in_a_healthy_committee() {
     let cases: [(PeerWindowCounts, ConductPattern); 7] = [
         (NO_VOTES, ConductPattern::WithholdsVotes),
         (&[(Messages, 10), (VotesAwaited, 8), (VotesLate, 8)], ConductPattern::LateVotes),
@@ -249,37 +249,40 @@ fn each_pattern_is_noted_while_it_lasts_and_a_healthy_committee_records_nothing(
     }
 }
 
-/// COND-P2.
+/// Checks rule COND-P2.
 #[test]
 fn a_pattern_needs_enough_observers_and_a_high_enough_rate() {
-    const THIRD: PeerWindowCounts = &[(Messages, 10), (VotesAwaited, 9), (VotesWithheld, 3)];
+    const ONE_THIRD_OF_VOTES_WITHHELD: PeerWindowCounts =
+        &[(Messages, 10), (VotesAwaited, 9), (VotesWithheld, 3)];
     let cases = [
         (2, 0, Sensitivity::Normal, NO_VOTES, None),
         (3, 0, Sensitivity::Normal, NO_VOTES, Some(100)),
         (3, 4, Sensitivity::Normal, NO_VOTES, None),
         (4, 4, Sensitivity::Low, NO_VOTES, Some(100)),
-        (6, 0, Sensitivity::Normal, THIRD, None),
-        (6, 0, Sensitivity::High, THIRD, Some(34)),
+        (6, 0, Sensitivity::Normal, ONE_THIRD_OF_VOTES_WITHHELD, None),
+        (6, 0, Sensitivity::High, ONE_THIRD_OF_VOTES_WITHHELD, Some(34)),
     ];
     for (witnesses, needed, sensitivity, seen, expected) in cases {
         let mut watched = ConductHarness::new(7);
         watched
             .change_settings(|it| (it.respond, it.witnesses, it.sensitivity) = (true, needed, sensitivity));
-        watched.run_windows(3, |observer, peer| if peer == 6 && observer < witnesses { seen } else { GOOD });
+        watched.run_windows(
+            3,
+            |observer, peer| if peer == 6 && observer < witnesses { seen } else { HEALTHY_COUNTS },
+        );
         let percent = watched.replica_summary(6).patterns.first().map(|noted| noted.percent);
         assert_eq!(percent, expected, "{witnesses} of {needed}, {sensitivity:?}");
     }
 }
 
-/// COND-S5, COND-P3.
+/// Checks rules COND-S5, COND-P3.
 #[test]
-fn a_bad_link_is_not_a_pattern_but_reaching_few_peers_is_selective() {
+fn one_broken_link_is_not_misbehaviour_but_reaching_only_a_few_peers_is() {
     let unheard_by = |observers: &[usize]| {
         let mut watched = ConductHarness::new(4);
-        watched.run_windows(
-            4,
-            |observer, peer| if peer == 2 && observers.contains(&observer) { NO_MESSAGES } else { GOOD },
-        );
+        watched.run_windows(4, |observer, peer| {
+            if peer == 2 && observers.contains(&observer) { NO_MESSAGES } else { HEALTHY_COUNTS }
+        });
         (watched.patterns(2), watched.overview().reach.problems())
     };
     assert_eq!(unheard_by(&[0]), (vec![], vec!["bad link between r0 and r2".to_owned()]));
@@ -294,7 +297,7 @@ fn a_bad_link_is_not_a_pattern_but_reaching_few_peers_is_selective() {
     assert_eq!(watched.patterns(2), [], "the pattern clears as soon as r2 is back");
 }
 
-/// COND-P6.
+/// Checks rule COND-P6.
 #[test]
 fn a_link_that_is_down_in_both_directions_excuses_slowness() {
     for (deaf, expected) in
@@ -307,16 +310,16 @@ fn a_link_that_is_down_in_both_directions_excuses_slowness() {
             } else if peer == 2 {
                 NO_VOTES
             } else {
-                GOOD
+                HEALTHY_COUNTS
             }
         });
         assert_eq!(watched.patterns(2), expected);
     }
 }
 
-/// COND-P4, MERGE-13.
+/// Checks rules COND-P4, MERGE-13.
 #[test]
-fn reports_far_outside_the_merged_interval_are_a_pattern() {
+fn reports_far_outside_the_merged_interval_count_as_misbehaviour() {
     for (value, expected) in [
         (55, vec![]),
         (56, vec![ConductPattern::OutlyingReports]),
@@ -329,7 +332,7 @@ fn reports_far_outside_the_merged_interval_are_a_pattern() {
     }
 }
 
-/// COND-S2.
+/// Checks rule COND-S2.
 #[test]
 fn replayed_or_forged_statements_penalize_no_replica() {
     let mut watched = ConductHarness::new(4);
@@ -357,9 +360,9 @@ fn replayed_or_forged_statements_penalize_no_replica() {
     }
 }
 
-/// COND-S3.
+/// Checks rule COND-S3.
 #[test]
-fn a_false_statement_counts_against_its_signer_and_two_on_a_window_are_evidence() {
+fn an_invalid_statement_counts_against_its_signer_and_two_statements_for_one_window_are_evidence() {
     let mut calm = ConductHarness::new(4);
     calm.run_healthy_windows(2);
     let with = |peer| {
@@ -386,7 +389,7 @@ fn a_false_statement_counts_against_its_signer_and_two_on_a_window_are_evidence(
     let summary = calm.replica_summary(2);
     assert_eq!((summary.standing, summary.offences[0].kind), (40, EvidenceKind::DoubleReport));
     let state = &calm.replicas.state;
-    let restored = state.restored(&mut borsh::to_vec(state).expect("in memory").as_slice());
+    let restored = state.decode_state(&mut borsh::to_vec(state).expect("in memory").as_slice());
     assert_eq!(
         restored.map(|restored| restored.root()),
         Ok(state.root()),
@@ -396,7 +399,7 @@ fn a_false_statement_counts_against_its_signer_and_two_on_a_window_are_evidence(
 
 #[test]
 fn rules_1_do_not_support_conduct() {
-    let mut watched = ConductHarness::from_replicas(FoldHarness::with(
+    let mut watched = ConductHarness::from_replicas(FoldHarness::with_genesis(
         4,
         Genesis { rules: Rules::One, ..super::genesis() },
     ));
@@ -425,7 +428,7 @@ fn run_false_accusations(n: u8, accusers: usize, lies: &[PeerWindowCounts]) -> V
     watched.change_settings(|settings| (settings.respond, settings.sensitivity) = (true, Sensitivity::High));
     watched.values[..accusers].fill(Some(5_000));
     for lie in lies.iter().cycle().take(24) {
-        watched.run_windows(1, |observer, _| if observer < accusers { lie } else { GOOD });
+        watched.run_windows(1, |observer, _| if observer < accusers { lie } else { HEALTHY_COUNTS });
     }
     for replica in accusers..usize::from(n) {
         for operator in [0, 1] {
@@ -446,7 +449,7 @@ const LIES: [PeerWindowCounts; 6] = [
         (RefusedMalformed, u64::MAX),
     ],
     &[(Messages, 1), (VotesLate, u64::MAX / 300), (OtherEndorsements, 9)],
-    GOOD,
+    HEALTHY_COUNTS,
 ];
 
 proptest! {

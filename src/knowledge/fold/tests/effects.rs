@@ -6,7 +6,7 @@ use super::{
     *,
 };
 use crate::{
-    fold::effect::judge_symptom,
+    fold::effect::evaluate_symptom,
     log::change::{AdviceOutcome, PlanEffect},
     windows::snapshot::{FailedPlan, TargetState, TrackRecord},
 };
@@ -20,7 +20,7 @@ fn slots(slots: u32) -> DesiredState {
 }
 
 /// Returns the evaluated plan effects among these changes, each with its plan's sequence number.
-fn settled_effects(changes: &[FoldChange]) -> Vec<(CycleNumber, PlanEffect)> {
+fn evaluated_effects(changes: &[FoldChange]) -> Vec<(CycleNumber, PlanEffect)> {
     let effect = |change: &FoldChange| {
         let FoldChange::EffectSettled { effect, seq, .. } = change else { return None };
         Some((*seq, *effect))
@@ -28,7 +28,7 @@ fn settled_effects(changes: &[FoldChange]) -> Vec<(CycleNumber, PlanEffect)> {
     changes.iter().filter_map(effect).collect()
 }
 
-fn queue(value: i64) -> WindowSummary {
+fn queue_summary(value: i64) -> WindowSummary {
     summary(&[("queue", value)])
 }
 
@@ -41,7 +41,7 @@ impl FoldHarness {
         [before, after]: [i64; 2],
         alter: impl Fn(Plan) -> Plan,
     ) -> PlanEffect {
-        let closed = self.full_window(window, &queue(before));
+        let closed = self.close_window_with_all_reports(window, &queue_summary(before));
         let known = self.state.snapshot(&closed).targets[&target_id("pool")].clone();
         let plan = plan(&self.state, known.newest_seq.number() + 1, known.newest_plan, window * 10 + 12);
         let plan = alter(Plan {
@@ -49,16 +49,16 @@ impl FoldHarness {
             rollback: known.state,
             ..plan
         });
-        let logged = self.log(&plan);
+        let logged = self.log_plan(&plan);
         assert_eq!(plan_refusal(&logged), None);
         self.submit_receipt(&receipt(&plan, plan.seq.number()));
-        self.full_window(window + 1, &queue(before));
-        self.full_window(window + 2, &queue(before));
+        self.close_window_with_all_reports(window + 1, &queue_summary(before));
+        self.close_window_with_all_reports(window + 2, &queue_summary(before));
         let mut changes = Vec::new();
         for replica in 0..self.keys.len() {
-            changes.extend(self.report(replica, window + 3, window * 10 + 42, &queue(after)).changes);
+            changes.extend(self.report(replica, window + 3, window * 10 + 42, &queue_summary(after)).changes);
         }
-        let [(seq, effect)] = settled_effects(&changes)[..] else {
+        let [(seq, effect)] = evaluated_effects(&changes)[..] else {
             panic!("expected exactly one evaluated plan: {changes:?}")
         };
         assert_eq!(seq, plan.seq);
@@ -71,15 +71,15 @@ impl FoldHarness {
         self.state.target(index).expect("the target exists").newest_plan
     }
 
-    fn pool(&mut self, window: u64) -> TargetState {
-        let closed = self.full_window(window, &queue(60));
+    fn pool_state_after_window(&mut self, window: u64) -> TargetState {
+        let closed = self.close_window_with_all_reports(window, &queue_summary(60));
         self.state.snapshot(&closed).targets[&target_id("pool")].clone()
     }
 }
 
-/// FOLD-E2 and FOLD-E3.
+/// Checks rules FOLD-E2 and FOLD-E3.
 #[test]
-fn an_effect_is_judged_from_merged_readings_of_an_applied_plan() {
+fn the_effect_of_an_applied_plan_is_evaluated_from_merged_readings() {
     // Each row: a name, the four replicas' final values, the receipt outcomes, and the expected effect. The
     // queue was 60 to 70 when the plan was logged, and the `leave` threshold is 50.
     let (applied, noop, reverted) =
@@ -117,23 +117,23 @@ fn an_effect_is_judged_from_merged_readings_of_an_applied_plan() {
         ("in force again", [49, 49, 49, 49], &[&applied, &reverted, &noop], PlanEffect::Better),
     ];
     for (name, values, outcomes, expected) in cases {
-        let mut replicas = FoldHarness::started(4);
+        let mut replicas = FoldHarness::with_agreed_time(4);
         for (replica, value) in [10, 60, 70, 900].into_iter().enumerate() {
-            replicas.report(replica, 100, 1012, &queue(value));
+            replicas.report(replica, 100, 1012, &queue_summary(value));
         }
         let plan = plan(&replicas.state, 1, Digest::ZERO, 1012);
-        replicas.log(&plan);
+        replicas.log_plan(&plan);
         for (counter, outcome) in (1..).zip(outcomes) {
             replicas.submit_receipt(&Receipt { outcome: (*outcome).clone(), ..receipt(&plan, counter) });
         }
         // Values reported after the plan do not change the baseline.
-        replicas.full_window(101, &queue(500));
+        replicas.close_window_with_all_reports(101, &queue_summary(500));
         let mut changes = Vec::new();
         for (replica, value) in values.into_iter().enumerate() {
-            changes = replicas.report(replica, 103, 1042, &queue(value)).changes;
+            changes = replicas.report(replica, 103, 1042, &queue_summary(value)).changes;
         }
-        assert_eq!(settled_effects(&changes), [(plan.seq, expected)], "{name}");
-        let again = replicas.full_window(104, &queue(200));
+        assert_eq!(evaluated_effects(&changes), [(plan.seq, expected)], "{name}");
+        let again = replicas.close_window_with_all_reports(104, &queue_summary(200));
         assert_eq!(again.series.len(), 1);
     }
 }
@@ -141,7 +141,7 @@ fn an_effect_is_judged_from_merged_readings_of_an_applied_plan() {
 /// FOLD-E7 and FOLD-E8. Each row: a name, an event after the shadow-mode plan, the final reported value, and
 /// the expected score. The queue was 60 to 70 when that plan was made, and the `leave` threshold is 50.
 #[test]
-fn advice_is_scored_once_by_what_happened_without_a_plan() {
+fn a_shadow_mode_plan_is_scored_once_by_what_happened_without_it() {
     type Step = fn(&mut FoldHarness, &Plan);
     let rows: [(&str, Step, i64, &[AdviceOutcome]); 6] = [
         ("the symptom cleared by itself", |_, _| {}, 50, &[AdviceOutcome::Needless]),
@@ -149,14 +149,14 @@ fn advice_is_scored_once_by_what_happened_without_a_plan() {
         ("the symptom is weaker but persists", |_, _| {}, 51, &[AdviceOutcome::Unknown]),
         (
             "another plan was made",
-            |replicas, plan| assert_eq!(plan_refusal(&replicas.log(plan)), None),
+            |replicas, plan| assert_eq!(plan_refusal(&replicas.log_plan(plan)), None),
             50,
             &[AdviceOutcome::Unknown],
         ),
         (
             "it is given again",
             |replicas, plan| {
-                let score = replicas.state.advise("backlog", &Advice::new(plan.clone()));
+                let score = replicas.state.record_advice("backlog", &Advice::new(plan.clone()));
                 assert!(matches!(
                     score,
                     Some(FoldChange::AdviceScored { regret: AdviceOutcome::Unknown, .. })
@@ -168,24 +168,24 @@ fn advice_is_scored_once_by_what_happened_without_a_plan() {
         (
             "its policy is unknown",
             |replicas, plan| {
-                assert_eq!(replicas.state.advise("nobody", &Advice::new(plan.clone())), None);
+                assert_eq!(replicas.state.record_advice("nobody", &Advice::new(plan.clone())), None);
             },
             50,
             &[AdviceOutcome::Needless],
         ),
     ];
     for (what, step, value, expected) in rows {
-        let mut replicas = FoldHarness::started(4);
+        let mut replicas = FoldHarness::with_agreed_time(4);
         for (replica, value) in [10, 60, 70, 900].into_iter().enumerate() {
-            replicas.report(replica, 100, 1012, &queue(value));
+            replicas.report(replica, 100, 1012, &queue_summary(value));
         }
         let plan = plan(&replicas.state, 1, Digest::ZERO, 1012);
-        assert_eq!(replicas.state.advise("backlog", &Advice::new(plan.clone())), None);
+        assert_eq!(replicas.state.record_advice("backlog", &Advice::new(plan.clone())), None);
         step(&mut replicas, &plan);
         let mut scores = Vec::new();
         for window in 101..105 {
             for replica in 0..4 {
-                let applied = replicas.report(replica, window, window * 10 + 12, &queue(value));
+                let applied = replicas.report(replica, window, window * 10 + 12, &queue_summary(value));
                 scores.extend(applied.changes.into_iter().filter_map(|change| {
                     let FoldChange::AdviceScored { regret, .. } = change else { return None };
                     Some(regret)
@@ -193,14 +193,14 @@ fn advice_is_scored_once_by_what_happened_without_a_plan() {
             }
         }
         assert_eq!(scores, expected, "{what}");
-        let record = replicas.pool(105).advice["backlog"].clone();
+        let record = replicas.pool_state_after_window(105).advice["backlog"].clone();
         let counts = [record.needless, record.regretted, record.unknown];
         let all: u32 = counts.into_iter().sum();
         assert_eq!((record.standing, all), (None, if what == "it is given again" { 2 } else { 1 }), "{what}");
     }
 }
 
-/// FOLD-E3.
+/// Checks rule FOLD-E3.
 #[test]
 fn slower_growth_after_a_plan_is_not_a_failure() {
     // Each row: the queue length in the three windows before the plan, and three windows after it. In the
@@ -213,26 +213,26 @@ fn slower_growth_after_a_plan_is_not_a_failure() {
         ("it was constant", [60, 60, 60], 60, PlanEffect::Worse),
     ];
     for (name, earlier, after, expected) in cases {
-        let mut replicas = FoldHarness::started(4);
+        let mut replicas = FoldHarness::with_agreed_time(4);
         for (window, length) in (100..).zip(earlier) {
-            replicas.full_window(window, &queue(length));
+            replicas.close_window_with_all_reports(window, &queue_summary(length));
         }
         assert_eq!(replicas.run_plan(103, [60, after], |plan| plan), expected, "{name}");
     }
 }
 
-/// FOLD-E1.
+/// Checks rule FOLD-E1.
 #[test]
 fn a_newer_plan_leaves_the_older_ones_effect_inconclusive() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let first = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
-    replicas.log(&first);
+    replicas.log_plan(&first);
     replicas.submit_receipt(&receipt(&first, 1));
     let second = Plan { prev: digest(&first), seq: CycleNumber::new(2), ..first.clone() };
-    let applied = replicas.log(&second);
-    assert_eq!(settled_effects(&applied.changes), [(first.seq, PlanEffect::Inconclusive)]);
+    let applied = replicas.log_plan(&second);
+    assert_eq!(evaluated_effects(&applied.changes), [(first.seq, PlanEffect::Inconclusive)]);
     let expected = TrackRecord { inconclusive: 1, ..TrackRecord::default() };
-    assert_eq!(replicas.pool(100).records["backlog"], expected);
+    assert_eq!(replicas.pool_state_after_window(100).records["backlog"], expected);
 }
 
 /// FOLD-E3. The series is exported every other window. A value carried over from before the plan is not an
@@ -240,37 +240,41 @@ fn a_newer_plan_leaves_the_older_ones_effect_inconclusive() {
 #[test]
 fn a_value_from_before_the_plan_is_inconclusive() {
     for (came_since, expected) in [(false, PlanEffect::Inconclusive), (true, PlanEffect::Worse)] {
-        let mut replicas = FoldHarness::started(4);
+        let mut replicas = FoldHarness::with_agreed_time(4);
         for window in 100..105 {
-            replicas.full_window(window, &if window % 2 == 0 { queue(60) } else { summary(&[]) });
+            replicas.close_window_with_all_reports(
+                window,
+                &if window % 2 == 0 { queue_summary(60) } else { summary(&[]) },
+            );
         }
         let plan = plan(&replicas.state, 1, Digest::ZERO, 1052);
-        assert_eq!(plan_refusal(&replicas.log(&plan)), None);
+        assert_eq!(plan_refusal(&replicas.log_plan(&plan)), None);
         replicas.submit_receipt(&receipt(&plan, 1));
-        replicas.full_window(105, &summary(&[]));
-        replicas.full_window(106, &if came_since { queue(60) } else { summary(&[]) });
+        replicas.close_window_with_all_reports(105, &summary(&[]));
+        replicas
+            .close_window_with_all_reports(106, &if came_since { queue_summary(60) } else { summary(&[]) });
         let changes = (0..4).flat_map(|replica| replicas.report(replica, 107, 1082, &summary(&[])).changes);
-        assert_eq!(settled_effects(&changes.collect::<Vec<_>>()), [(plan.seq, expected)]);
+        assert_eq!(evaluated_effects(&changes.collect::<Vec<_>>()), [(plan.seq, expected)]);
     }
 }
 
 /// FOLD-E3. The policy tolerates a silence of one and a half sampling intervals.
 #[test]
 fn a_sample_that_is_not_due_yet_is_not_absent() {
-    let mut replicas = FoldHarness::started(4);
-    let mut closed = replicas.full_window(100, &queue(1));
+    let mut replicas = FoldHarness::with_agreed_time(4);
+    let mut closed = replicas.close_window_with_all_reports(100, &queue_summary(1));
     let mut genesis = genesis();
     genesis.policies[1].action = genesis.policies[0].action.clone();
     for (silent, expected) in [(10, PlanEffect::Inconclusive), (15, PlanEffect::Worse)] {
         let since = Some(at(1010 - silent));
         closed.readings[1] = IndicatorReading::NoSamples { since, learned_interval_ms: 10_000 };
-        assert_eq!(judge_symptom(&closed, &genesis, 1, &[]), expected, "{silent} s");
+        assert_eq!(evaluate_symptom(&closed, &genesis, 1, &[]), expected, "{silent} s");
     }
 }
 
-/// FOLD-E10.
+/// Checks rule FOLD-E10.
 #[test]
-fn a_plan_that_is_applied_late_has_the_whole_time_to_help() {
+fn a_plan_that_is_applied_late_still_gets_its_full_evaluation_period() {
     // Each row: the window after which the agent applies the plan, the window in which the plan is evaluated,
     // and the effect. The backlog grows in the meantime. Without a receipt, the plan is evaluated when it
     // expires, 15 minutes after it was issued.
@@ -280,10 +284,10 @@ fn a_plan_that_is_applied_late_has_the_whole_time_to_help() {
         (110, 113, PlanEffect::Worse),
         (u64::MAX - 1, 191, PlanEffect::Inconclusive),
     ] {
-        let mut replicas = FoldHarness::started(4);
-        replicas.full_window(100, &queue(60));
+        let mut replicas = FoldHarness::with_agreed_time(4);
+        replicas.close_window_with_all_reports(100, &queue_summary(60));
         let plan = plan(&replicas.state, 1, Digest::ZERO, 1012);
-        assert_eq!(plan_refusal(&replicas.log(&plan)), None);
+        assert_eq!(plan_refusal(&replicas.log_plan(&plan)), None);
         let mut judged = Vec::new();
         for window in 101..200 {
             if applied_after + 1 == window {
@@ -292,21 +296,21 @@ fn a_plan_that_is_applied_late_has_the_whole_time_to_help() {
             let seconds = (window + 1) * 10 + 2;
             let length = if window == 102 { 100 } else { 90 };
             for replica in 0..4 {
-                let changes = replicas.report(replica, window, seconds, &queue(length)).changes;
-                judged.extend(settled_effects(&changes).into_iter().map(|(_, effect)| (window, effect)));
+                let changes = replicas.report(replica, window, seconds, &queue_summary(length)).changes;
+                judged.extend(evaluated_effects(&changes).into_iter().map(|(_, effect)| (window, effect)));
             }
         }
         assert_eq!(judged, [(judged_with, expected)]);
     }
 }
 
-/// FOLD-E4 and FOLD-E5.
+/// Checks rules FOLD-E4 and FOLD-E5.
 #[test]
 fn a_target_records_each_policys_results_and_the_last_failed_plan() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let (start, made) = (slots(8), slots(12));
     assert_eq!(replicas.run_plan(100, [60, 60], |plan| plan), PlanEffect::Worse);
-    let known = replicas.pool(104);
+    let known = replicas.pool_state_after_window(104);
     let policy = Digest::of_value(&replicas.state.genesis().policies[0]);
     assert_eq!(known.failed, Some(FailedPlan { policy, made, back: start }), "FOLD-E5");
     let record = |better, worse, inconclusive, failures_in_a_row| TrackRecord {
@@ -320,24 +324,24 @@ fn a_target_records_each_policys_results_and_the_last_failed_plan() {
     // The rollback is evaluated too, but does not count in the policy's track record.
     let back = |plan| Plan { desired: start, reason: PlanReason::Rollback, ..plan };
     assert_eq!(replicas.run_plan(105, [60, 80], back), PlanEffect::Worse);
-    let known = replicas.pool(109);
+    let known = replicas.pool_state_after_window(109);
     assert_eq!((known.failed, known.records["backlog"]), (None, record(0, 1, 0, 1)), "FOLD-E4");
     assert_eq!(replicas.run_plan(110, [60, 55], |plan| plan), PlanEffect::Inconclusive);
     assert_eq!(
-        replicas.pool(114).records["backlog"],
+        replicas.pool_state_after_window(114).records["backlog"],
         record(0, 1, 1, 1),
         "an inconclusive effect keeps the failure streak"
     );
     let again = |plan| Plan { desired: slots(13), ..plan };
     assert_eq!(replicas.run_plan(115, [60, 90], again), PlanEffect::Worse);
-    assert_eq!(replicas.pool(119).records["backlog"], record(0, 2, 1, 2));
+    assert_eq!(replicas.pool_state_after_window(119).records["backlog"], record(0, 2, 1, 2));
     let once_more = |plan| Plan { desired: slots(14), ..plan };
     assert_eq!(replicas.run_plan(120, [60, 5], once_more), PlanEffect::Better);
-    let known = replicas.pool(124);
+    let known = replicas.pool_state_after_window(124);
     assert_eq!((known.failed, known.records["backlog"]), (None, record(1, 2, 1, 0)));
 }
 
-/// FOLD-A5.
+/// Checks rule FOLD-A5.
 #[test]
 fn a_target_records_the_last_notification_of_each_policy() {
     let mut genesis = genesis();
@@ -345,8 +349,8 @@ fn a_target_records_the_last_notification_of_each_policy() {
     let asks = genesis.policies[0].action.as_mut().expect("the policy has an action");
     asks.change = Doing::Notify;
     genesis.policies[1].action = Some(asks.clone());
-    let mut replicas = FoldHarness::with(4, genesis);
-    replicas.all_tick(START_SECS);
+    let mut replicas = FoldHarness::with_genesis(4, genesis);
+    replicas.tick_all_replicas(START_SECS);
     let reported = |policy, since| DesiredState::Told {
         policy: ShortName::new(policy).expect("a valid name"),
         since: at(since),
@@ -373,13 +377,13 @@ fn a_target_records_the_last_notification_of_each_policy() {
             limits: Limits::Notice {},
             ..plan(&replicas.state, seq, prev, START_SECS + 10 * seq)
         };
-        assert_eq!(plan_refusal(&replicas.log(&notice)), None);
+        assert_eq!(plan_refusal(&replicas.log_plan(&notice)), None);
         if outcome == (ReceiptOutcome::Applied {}) {
             before = notice.desired;
         }
         replicas.submit_receipt(&Receipt { outcome, after: before, ..receipt(&notice, seq) });
         prev = digest(&notice);
-        let known = replicas.pool(99 + seq);
+        let known = replicas.pool_state_after_window(99 + seq);
         assert_eq!(known.state, before);
         let remembered =
             ["backlog", "silence"].map(|name| known.records.get(name).and_then(|record| record.told));
@@ -387,22 +391,22 @@ fn a_target_records_the_last_notification_of_each_policy() {
     }
 }
 
-/// FOLD-E6.
+/// Checks rule FOLD-E6.
 #[test]
 fn a_resume_clears_failures_and_a_stop_does_not() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     replicas.run_plan(100, [60, 60], |plan| plan);
     replicas.submit_request(1, 1, stop(&["pool"]));
-    let known = replicas.pool(104);
+    let known = replicas.pool_state_after_window(104);
     assert!(known.failed.is_some() && known.records["backlog"].failures_in_a_row == 1);
     replicas.submit_request(1, 2, resume(&["pool"]));
-    let known = replicas.pool(105);
+    let known = replicas.pool_state_after_window(105);
     assert_eq!(known.failed, None);
     let expected = TrackRecord { worse: 1, ..TrackRecord::default() };
     assert_eq!(known.records["backlog"], expected);
 }
 
-/// FOLD-E3.
+/// Checks rule FOLD-E3.
 #[test]
 fn a_plan_has_helped_when_its_policys_expression_becomes_false() {
     use quorate_documents::policy::expression::{Comparison, Expression, ExpressionStep};
@@ -423,23 +427,23 @@ fn a_plan_has_helped_when_its_policys_expression_becomes_false() {
     for (after, expected) in
         [(20, PlanEffect::Better), (21, PlanEffect::Inconclusive), (900, PlanEffect::Inconclusive)]
     {
-        let mut replicas = FoldHarness::with(4, genesis.clone());
-        replicas.all_tick(START_SECS);
+        let mut replicas = FoldHarness::with_genesis(4, genesis.clone());
+        replicas.tick_all_replicas(START_SECS);
         assert_eq!(replicas.run_plan(100, [60, after], |plan| plan), expected, "{after}");
     }
 }
 
-/// FOLD-E9.
+/// Checks rule FOLD-E9.
 #[test]
 fn a_fallback_is_inconclusive_and_not_in_the_track_record() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let fallback = |plan| Plan { reason: PlanReason::Fallback, ..plan };
     assert_eq!(replicas.run_plan(100, [60, 900], fallback), PlanEffect::Inconclusive);
-    let known = replicas.pool(104);
+    let known = replicas.pool_state_after_window(104);
     assert_eq!((known.failed, known.judging, known.records.len()), (None, None, 0));
 }
 
-/// FOLD-P6.
+/// Checks rule FOLD-P6.
 #[test]
 fn a_plan_is_refused_while_too_many_other_targets_are_changing() {
     let mut genesis = genesis();
@@ -454,21 +458,25 @@ fn a_plan_is_refused_while_too_many_other_targets_are_changing() {
         let mut genesis = genesis.clone();
         genesis.policies[0].action.as_mut().expect("the policy has an action").controls.approvals = approvals;
         let (mut replicas, pool, dag) = two_plans(genesis);
-        assert_eq!(plan_refusal(&replicas.log(&pool)), None);
+        assert_eq!(plan_refusal(&replicas.log_plan(&pool)), None);
         let mut later = replicas.clone();
-        later.all_tick(START_SECS + 20);
-        assert_eq!(plan_refusal(&later.log(&dag)), None, "the first plan is overdue and was never applied");
-        assert_eq!(plan_refusal(&replicas.log(&dag)), expected, "{approvals:?}");
+        later.tick_all_replicas(START_SECS + 20);
+        assert_eq!(
+            plan_refusal(&later.log_plan(&dag)),
+            None,
+            "the first plan is overdue and was never applied"
+        );
+        assert_eq!(plan_refusal(&replicas.log_plan(&dag)), expected, "{approvals:?}");
         let back = Plan { reason: PlanReason::Rollback, prev: replicas.newest_digest("dag"), ..dag };
         let back = Plan { seq: back.seq.next(), ..back };
-        assert_eq!(plan_refusal(&replicas.log(&back)), None, "a rollback is exempt from the limit");
+        assert_eq!(plan_refusal(&replicas.log_plan(&back)), None, "a rollback is exempt from the limit");
     }
 }
 
 /// Returns a harness and one plan for each of its two targets.
 fn two_plans(genesis: Genesis) -> (FoldHarness, Plan, Plan) {
-    let mut replicas = FoldHarness::with(4, genesis);
-    replicas.all_tick(START_SECS);
+    let mut replicas = FoldHarness::with_genesis(4, genesis);
+    replicas.tick_all_replicas(START_SECS);
     let pool = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
     let dag = Plan {
         target: target_id("dag"),

@@ -2,7 +2,7 @@
 //! to FOLD-N6).
 
 use super::{
-    operators::{ANA, BEA, agent_number, bind, refused, resume, stop},
+    operators::{ANA, BEA, bind, numbered_agent_key, operator_refusal, resume, stop},
     policies::change,
     *,
 };
@@ -24,7 +24,7 @@ impl FoldHarness {
         let before = self.state.committee();
         let members = keys.iter().map(SecretKey::public).collect();
         let committee = Committee::new(before.cluster(), before.epoch().next(), members);
-        let state = self.state.clone().succeeded(committee.expect("keys differ"), operators);
+        let state = self.state.clone().into_next_epoch(committee.expect("keys differ"), operators);
         Self { keys, state }
     }
 }
@@ -35,10 +35,10 @@ fn bytes(state: &ReplicatedState) -> Vec<u8> {
 
 #[test]
 fn time_windows_and_plans_carry_over_to_a_new_committee() {
-    let mut first = FoldHarness::started(4);
-    first.full_window(100, &summary(&[("queue", 200)]));
+    let mut first = FoldHarness::with_agreed_time(4);
+    first.close_window_with_all_reports(100, &summary(&[("queue", 200)]));
     let old = plan(&first.state, 1, Digest::ZERO, 1012);
-    assert_eq!(plan_refusal(&first.log(&old)), None);
+    assert_eq!(plan_refusal(&first.log_plan(&old)), None);
     let unlogged = Plan { seq: CycleNumber::new(2), ..plan(&first.state, 2, digest(&old), 1022) };
     let late = first.certify(&unlogged, 3);
     first.report(0, 101, 1022, &summary(&[("queue", 200)]));
@@ -53,9 +53,9 @@ fn time_windows_and_plans_carry_over_to_a_new_committee() {
     // certified.
     let written = bytes(&second.state);
     let newcomer = FoldHarness::new(4).next_epoch(&members, operators());
-    let restored = newcomer.state.restored(&mut &written[..]).expect("the encoded state is valid");
+    let restored = newcomer.state.decode_state(&mut &written[..]).expect("the encoded state is valid");
     assert_eq!(restored.root(), second.state.root());
-    assert!(first.state.restored(&mut &written[..]).is_err(), "the state belongs to another epoch");
+    assert!(first.state.decode_state(&mut &written[..]).is_err(), "the state belongs to another epoch");
 
     // FOLD-N1: only two of the five members have a time, so agreed time waits for two more.
     for (replica, moves) in [(1, false), (3, true)] {
@@ -72,12 +72,12 @@ fn time_windows_and_plans_carry_over_to_a_new_committee() {
     let refused = second.apply(ControlCommand::Certified { envelope: late });
     assert!(matches!(plan_refusal(&refused), Some(PlanRefusal::NotCertified(_))));
     let next = Plan { epoch: Epoch::new(2), ..plan(&second.state, 3, digest(&old), 1042) };
-    assert_eq!(plan_refusal(&second.log(&next)), None);
+    assert_eq!(plan_refusal(&second.log_plan(&next)), None);
 }
 
 #[test]
 fn a_removed_operators_pending_signatures_are_dropped_but_their_stop_remains() {
-    let mut first = FoldHarness::started(4);
+    let mut first = FoldHarness::with_agreed_time(4);
     let evidence = first.double_vote(2, 9);
     first.apply(ControlCommand::Evidence(evidence));
     let fewer = change(&first.state, &first.state.genesis().policies[..1]);
@@ -85,22 +85,22 @@ fn a_removed_operators_pending_signatures_are_dropped_but_their_stop_remains() {
         first.submit_accepted(operator, 1, stop(&["pool"]));
     }
     first.submit_accepted(BEA, 2, fewer.clone());
-    assert_eq!(first.state.operations().policies().waiting().count(), 1);
+    assert_eq!(first.state.operations().policies().pending_signatures().count(), 1);
 
     let bea = operator_keys()[BEA].public().id();
     let others: Vec<_> =
         operators().iter().filter(|(key, _)| *key != bea).map(|(_, other)| other.clone()).collect();
     let mut second = first.next_epoch(&[0, 1, 2, 3], Operators::new(others, &[], 2));
-    assert_eq!(second.state.operations().policies().waiting().count(), 0);
+    assert_eq!(second.state.operations().policies().pending_signatures().count(), 0);
     assert_eq!(second.state.evidence().iter().count(), 0);
     let is_stopped =
         |replicas: &FoldHarness| replicas.state.operations().target(1).expect("pool").is_stopped();
     assert!(is_stopped(&second));
     let written = bytes(&second.state);
-    assert!(second.state.restored(&mut &written[..]).is_ok());
+    assert!(second.state.decode_state(&mut &written[..]).is_ok());
 
     // The owner's operator lifts the stop. A counter from the previous epoch cannot be reused.
-    assert!(refused(&second.submit_request(ANA, 1, resume(&["pool"]))).is_some());
+    assert!(operator_refusal(&second.submit_request(ANA, 1, resume(&["pool"]))).is_some());
     second.submit_accepted(ANA, 2, resume(&["pool"]));
     assert!(!is_stopped(&second));
 }
@@ -113,11 +113,11 @@ pub(super) fn bootstrapped() -> (FoldHarness, Root) {
 fn bootstrapped_with_rules(rules: Rules) -> (FoldHarness, Root) {
     let genesis = Genesis { rules, ..genesis() };
     let first = Root { genesis: genesis.digest(), ..root() };
-    let first = VerifiedRoot::first(&signed_envelope(ROOT_TYPE, first.to_bytes(), &owner_keys()))
+    let first = VerifiedRoot::verify_first(&signed_envelope(ROOT_TYPE, first.to_bytes(), &owner_keys()))
         .expect("all have signed");
     let state = ReplicatedState::new(genesis, first.committee().clone(), first.operators().clone());
     let mut replicas = FoldHarness { keys: replica_keys(), state: state.expect("the genesis is checked") };
-    replicas.all_tick(START_SECS);
+    replicas.tick_all_replicas(START_SECS);
     let (cluster, genesis) = (first.committee().cluster(), first.root().genesis);
     (replicas, Root { cluster, prev: cluster, genesis, ..next_root() })
 }
@@ -174,8 +174,8 @@ fn the_first_root_that_enough_owners_signed_ends_the_epoch() {
 #[test]
 fn a_new_epoch_needs_a_quorum_of_existing_replicas() {
     type Change = fn(&mut Vec<RootReplica>);
-    type Refused = Option<(usize, usize)>;
-    let cases: [(&str, Change, Refused); 6] = [
+    type ExpectedRefusalCounts = Option<(usize, usize)>;
+    let cases: [(&str, Change, ExpectedRefusalCounts); 6] = [
         ("one of four is replaced", |all| all[3] = replica(50), None),
         (
             "two of four are replaced",
@@ -202,7 +202,7 @@ fn a_new_epoch_needs_a_quorum_of_existing_replicas() {
     next.replicas.truncate(1);
     assert_eq!(replicas.end_epoch(&next, 4), None);
     let alone = replicas.state.next_root().expect("the root ended the epoch").clone();
-    replicas.state = replicas.state.succeeded(alone.committee().clone(), alone.operators().clone());
+    replicas.state = replicas.state.into_next_epoch(alone.committee().clone(), alone.operators().clone());
     let mut two = Root { epoch: Epoch::new(3), prev: alone.committee().root(), ..next };
     two.replicas.push(replica(50));
     assert_eq!(replicas.end_epoch_signed_by(&two, &[&owner_keys()[..], &replica_keys()[..1]].concat()), None);
@@ -226,9 +226,9 @@ fn a_root_that_conflicts_with_the_current_state_is_refused() {
     };
     assert!(why.contains("pool") && why.contains("owner-0"), "{why}");
 
-    replicas.submit_accepted(ANA, 1, bind("pool", &agent_number(1)));
+    replicas.submit_accepted(ANA, 1, bind("pool", &numbered_agent_key(1)));
     let mut taken = next.clone();
-    taken.operators[2].ed25519 = Digest::from_bytes(agent_number(1).public().to_bytes());
+    taken.operators[2].ed25519 = Digest::from_bytes(numbered_agent_key(1).public().to_bytes());
     assert_eq!(replicas.end_epoch(&taken, 4), Some(RootRefusal::AgentKeyTaken(target_id("pool"))));
 
     assert_eq!(replicas.end_epoch(&short(tomorrow), 4), None);
@@ -237,9 +237,9 @@ fn a_root_that_conflicts_with_the_current_state_is_refused() {
 #[test]
 fn a_new_epoch_can_upgrade_the_rules_but_not_downgrade_them() {
     let (mut replicas, next) = bootstrapped_with_rules(Rules::One);
-    replicas.full_window(100, &summary(&[("queue", 200)]));
+    replicas.close_window_with_all_reports(100, &summary(&[("queue", 200)]));
     let logged = plan(&replicas.state, 1, Digest::ZERO, 1012);
-    assert_eq!(plan_refusal(&replicas.log(&logged)), None);
+    assert_eq!(plan_refusal(&replicas.log_plan(&logged)), None);
     let with = |rules| Root { rules: Some(rules), ..next.clone() };
     for asked in [0, 4] {
         let refused = Some(RootRefusal::Rules { asked, least: 1, newest: 3 });
@@ -260,11 +260,11 @@ fn a_new_epoch_can_upgrade_the_rules_but_not_downgrade_them() {
     let ended = bytes(&replicas.state);
     let root = replicas.state.next_root().expect("the root ended the epoch").clone();
     let first = Root { genesis: next.genesis, ..self::root() };
-    let first = VerifiedRoot::first(&signed_envelope(ROOT_TYPE, first.to_bytes(), &owner_keys()))
+    let first = VerifiedRoot::verify_first(&signed_envelope(ROOT_TYPE, first.to_bytes(), &owner_keys()))
         .expect("all have signed");
     let newcomer = ReplicatedState::new(genesis(), root.committee().clone(), root.operators().clone());
     let newcomer =
-        newcomer.expect("the genesis is checked").after(next.genesis, vec![first.committee().clone()]);
+        newcomer.expect("the genesis is checked").with_history(next.genesis, vec![first.committee().clone()]);
     let begun = newcomer
         .restore_from_previous_epoch(&first, &mut &ended[..])
         .expect("the previous epoch's final state is valid");
@@ -272,7 +272,7 @@ fn a_new_epoch_can_upgrade_the_rules_but_not_downgrade_them() {
     assert_eq!(begun.newest_plans().next().map(|plan| plan.digest()), Some(digest(&logged)));
     let written = bytes(&begun);
     assert_eq!(
-        newcomer.restored(&mut &written[..]).expect("the encoded state is valid").root(),
+        newcomer.decode_state(&mut &written[..]).expect("the encoded state is valid").root(),
         begun.root()
     );
 
@@ -284,20 +284,21 @@ fn a_new_epoch_can_upgrade_the_rules_but_not_downgrade_them() {
 #[test]
 fn after_quorum_loss_cycle_numbers_jump_and_every_target_is_on_hold() {
     let (mut replicas, next) = bootstrapped();
-    replicas.full_window(100, &summary(&[("queue", 200)]));
+    replicas.close_window_with_all_reports(100, &summary(&[("queue", 200)]));
     let recovery = RecoveryPoint { height: Height::new(7), state: Digest::ZERO, chunks: 1, bytes: 9 };
     let next = Root { recovery: Some(recovery), ..next };
     let not_closed = Some(RootRefusal::NotClosed(Epoch::new(1)));
     assert_eq!(replicas.end_epoch(&next, 4), not_closed, "a cluster with a quorum refuses a recovery root");
 
     let envelope = signed_envelope(ROOT_TYPE, next.to_bytes(), &owner_keys());
-    let before = VerifiedRoot::following(replicas.state.before(), &envelope).expect("all owners have signed");
+    let before = VerifiedRoot::verify_successor(replicas.state.as_predecessor(), &envelope)
+        .expect("all owners have signed");
     let cycle = replicas.state.cycle().number();
-    replicas.state = replicas.state.succeeded(before.committee().clone(), before.operators().clone());
+    replicas.state = replicas.state.into_next_epoch(before.committee().clone(), before.operators().clone());
     assert_eq!(replicas.state.cycle().number(), cycle + (1 << 32));
     let written = bytes(&replicas.state);
     assert_eq!(
-        replicas.state.restored(&mut &written[..]).expect("the encoded state is valid").root(),
+        replicas.state.decode_state(&mut &written[..]).expect("the encoded state is valid").root(),
         replicas.state.root()
     );
 
@@ -311,7 +312,7 @@ fn after_quorum_loss_cycle_numbers_jump_and_every_target_is_on_hold() {
         seen: [(KeyId::ZERO, 0)].into(),
     };
     assert!(
-        refused(&replicas.submit_request(BEA, 1, resume())).is_some(),
+        operator_refusal(&replicas.submit_request(BEA, 1, resume())).is_some(),
         "the pool belongs to another owner"
     );
     replicas.submit_accepted(ANA, 2, resume());
@@ -319,9 +320,9 @@ fn after_quorum_loss_cycle_numbers_jump_and_every_target_is_on_hold() {
 }
 
 #[test]
-fn an_epoch_may_have_other_parameters() {
+fn a_new_epoch_can_change_the_parameters() {
     let (mut replicas, next) = bootstrapped();
-    replicas.full_window(100, &summary(&[("queue", 200)]));
+    replicas.close_window_with_all_reports(100, &summary(&[("queue", 200)]));
     let closed = replicas.state.newest_closed().expect("a window is closed");
     let longer = Millis::from_secs(25);
     let parameters =
@@ -331,17 +332,21 @@ fn an_epoch_may_have_other_parameters() {
     let ended = bytes(&replicas.state);
 
     let first = Root { genesis: next.genesis, ..root() };
-    let first = VerifiedRoot::first(&signed_envelope(ROOT_TYPE, first.to_bytes(), &owner_keys()))
+    let first = VerifiedRoot::verify_first(&signed_envelope(ROOT_TYPE, first.to_bytes(), &owner_keys()))
         .expect("all have signed");
     let root = replicas.state.next_root().expect("the root ended the epoch").clone();
-    let newcomer =
-        ReplicatedState::new(genesis().with(parameters), root.committee().clone(), root.operators().clone());
-    let newcomer =
-        newcomer.expect("the parameters are valid").after(next.genesis, vec![first.committee().clone()]);
+    let newcomer = ReplicatedState::new(
+        genesis().with_epoch_parameters(parameters),
+        root.committee().clone(),
+        root.operators().clone(),
+    );
+    let newcomer = newcomer
+        .expect("the parameters are valid")
+        .with_history(next.genesis, vec![first.committee().clone()]);
     let begun = newcomer
         .restore_from_previous_epoch(&first, &mut &ended[..])
         .expect("the previous epoch's final state is valid");
-    let usual = Parameters::default_times(genesis().rules, longer);
+    let usual = Parameters::defaults_for_rules(genesis().rules, longer);
     let before = genesis().parameters;
     assert_eq!(
         begun.genesis().parameters,
@@ -357,7 +362,7 @@ fn an_epoch_may_have_other_parameters() {
     assert_eq!(begun.newest_closed().map(|window| window.close(longer)), Some(at(1025)));
     let written = bytes(&begun);
     assert_eq!(
-        newcomer.restored(&mut &written[..]).expect("the encoded state is valid").root(),
+        newcomer.decode_state(&mut &written[..]).expect("the encoded state is valid").root(),
         begun.root()
     );
 

@@ -11,18 +11,18 @@ fn source(name: &str) -> SourceId {
 }
 
 /// Returns the fixture's genesis, with its first policy restricted to the queue of the source `airflow`.
-fn named_genesis(rules: Rules) -> Genesis {
+fn genesis_with_named_source(rules: Rules) -> Genesis {
     let mut genesis = Genesis { rules, ..genesis() };
     genesis.policies[0].indicator.selector.source = Some(source("airflow"));
     genesis
 }
 
-fn missed(named: &[&str], unnamed: Option<Digest>) -> MissedSamples {
+fn missed_samples(named: &[&str], unnamed: Option<Digest>) -> MissedSamples {
     let named = named.iter().map(|name| source(name)).collect();
     MissedSamples::Of(MissedSources { named, unnamed, unheard: UnconfirmedSources::Nobody })
 }
 
-fn not_received(unheard: UnconfirmedSources) -> MissedSamples {
+fn unconfirmed_samples(unheard: UnconfirmedSources) -> MissedSamples {
     MissedSamples::Of(MissedSources { unheard, ..MissedSources::default() })
 }
 
@@ -44,24 +44,24 @@ fn close_with_missed(
     last.newest_closed().expect("all have reported").clone()
 }
 
-/// MERGE-9.
+/// Checks rule MERGE-9.
 #[test]
-fn a_report_counts_for_the_sources_of_which_it_missed_nothing() {
-    let genesis = named_genesis(Rules::Two);
+fn a_report_is_used_for_the_sources_whose_samples_it_did_not_miss() {
+    let genesis = genesis_with_named_source(Rules::Two);
     let named = Digest::of_value(&genesis.named_sources());
     // With four reports, the lowest and highest values are dropped. With three, none is dropped, because the
     // missing report counts as the fault.
     let (with_it, without_it) = ((7, 8), (7, 9));
     let rows = [
         (MissedSamples::Nothing, with_it, "a complete report counts"),
-        (missed(&["airflow"], None), without_it, "the report does not count for the missed source"),
-        (missed(&["prefect"], None), with_it, "the report counts for all other sources"),
-        (missed(&[], Some(named)), with_it, "the policies name the source"),
-        (missed(&[], Some(Digest::ZERO)), without_it, "the digest matches no known list of sources"),
+        (missed_samples(&["airflow"], None), without_it, "the report does not count for the missed source"),
+        (missed_samples(&["prefect"], None), with_it, "the report counts for all other sources"),
+        (missed_samples(&[], Some(named)), with_it, "the policies name the source"),
+        (missed_samples(&[], Some(Digest::ZERO)), without_it, "the digest matches no known list of sources"),
         (MissedSamples::Anything, without_it, "the report counts for no source"),
     ];
-    let mut replicas = FoldHarness::with(4, genesis);
-    replicas.all_tick(START_SECS);
+    let mut replicas = FoldHarness::with_genesis(4, genesis);
+    replicas.tick_all_replicas(START_SECS);
     for ((missed, expected, why), window) in rows.into_iter().zip(100..) {
         let closed = close_with_missed(&mut replicas, window, &[3], &missed);
         let IndicatorReading::Fresh(value) = closed.readings[0] else {
@@ -73,36 +73,36 @@ fn a_report_counts_for_the_sources_of_which_it_missed_nothing() {
     }
 }
 
-/// MERGE-9.
+/// Checks rule MERGE-9.
 #[test]
 fn a_source_that_too_many_replicas_missed_is_unknown_and_others_are_unaffected() {
-    let mut replicas = FoldHarness::with(4, named_genesis(Rules::Two));
-    replicas.all_tick(START_SECS);
-    let closed = close_with_missed(&mut replicas, 100, &[1, 2, 3], &missed(&["airflow"], None));
+    let mut replicas = FoldHarness::with_genesis(4, genesis_with_named_source(Rules::Two));
+    replicas.tick_all_replicas(START_SECS);
+    let closed = close_with_missed(&mut replicas, 100, &[1, 2, 3], &missed_samples(&["airflow"], None));
     assert_eq!(closed.finality, Finality::Confirmed, "FOLD-W9: the reports still count for finality");
     assert_eq!(closed.readings[0], IndicatorReading::Unknown, "the source is unknown, not silent");
     assert!(closed.series.is_empty(), "all series come from the missed source");
-    let closed = close_with_missed(&mut replicas, 101, &[1, 2, 3], &missed(&["prefect"], None));
+    let closed = close_with_missed(&mut replicas, 101, &[1, 2, 3], &missed_samples(&["prefect"], None));
     assert!(matches!(closed.readings[0], IndicatorReading::Fresh(_)) && !closed.series.is_empty());
 }
 
-/// MERGE-11.
+/// Checks rule MERGE-11.
 #[test]
 fn a_replica_that_received_nothing_from_a_source_does_not_report_it_as_silent() {
     let airflow = || UnconfirmedSources::Of([source("airflow")].into());
     let rows = [
-        (not_received(airflow()), 4, "no replica received the source"),
-        (not_received(UnconfirmedSources::Anybody), 4, "no replica received any source"),
-        (not_received(airflow()), 2, "two of four are too few"),
-        (not_received(airflow()), 1, "the other three report silence"),
+        (unconfirmed_samples(airflow()), 4, "no replica received the source"),
+        (unconfirmed_samples(UnconfirmedSources::Anybody), 4, "no replica received any source"),
+        (unconfirmed_samples(airflow()), 2, "two of four are too few"),
+        (unconfirmed_samples(airflow()), 1, "the other three report silence"),
         (
-            not_received(UnconfirmedSources::Of([source("prefect")].into())),
+            unconfirmed_samples(UnconfirmedSources::Of([source("prefect")].into())),
             4,
             "all replicas received this source",
         ),
     ];
-    let mut replicas = FoldHarness::with(4, named_genesis(Rules::Two));
-    replicas.all_tick(START_SECS);
+    let mut replicas = FoldHarness::with_genesis(4, genesis_with_named_source(Rules::Two));
+    replicas.tick_all_replicas(START_SECS);
     for ((missed, by, why), window) in rows.into_iter().zip((100..).step_by(2)) {
         let by: Vec<usize> = (0..by).collect();
         let seen = close_with_missed(&mut replicas, window, &by, &missed);
@@ -135,10 +135,11 @@ fn a_replica_that_received_nothing_from_a_source_does_not_report_it_as_silent() 
 #[test]
 fn rules_1_reject_a_report_with_missed_sources_as_a_command_and_as_evidence() {
     for (rules, is_known) in [(Rules::One, false), (Rules::Two, true)] {
-        let mut replicas = FoldHarness::with(4, named_genesis(rules));
-        replicas.all_tick(START_SECS);
+        let mut replicas = FoldHarness::with_genesis(4, genesis_with_named_source(rules));
+        replicas.tick_all_replicas(START_SECS);
         let seen = summary(&[]);
-        let header = ReportHeader { missed: missed(&["airflow"], None), ..header(3, 100, 1012, &seen) };
+        let header =
+            ReportHeader { missed: missed_samples(&["airflow"], None), ..header(3, 100, 1012, &seen) };
         let domain = replicas.state.committee().domain(0);
         let statements = [1012, 1013].map(|seconds| {
             let header = ReportHeader { signed_at: at(seconds), ..header.clone() };
@@ -150,7 +151,7 @@ fn rules_1_reject_a_report_with_missed_sources_as_a_command_and_as_evidence() {
         assert_eq!(applied.changes != [FoldChange::Malformed], is_known, "{rules}");
         assert_eq!(replicas.state.root() != before, is_known, "{rules}");
         let [one, other] = statements;
-        let judged = replicas.state.judge(Evidence::contradiction(replica_index(3), one, other));
+        let judged = replicas.state.verify_evidence(Evidence::contradiction(replica_index(3), one, other));
         let unknown = EvidenceRefusal::NotVerified(EvidenceError::NoStatement.to_string());
         assert_eq!(judged.err(), (!is_known).then_some(unknown), "{rules}");
     }
@@ -160,9 +161,9 @@ fn rules_1_reject_a_report_with_missed_sources_as_a_command_and_as_evidence() {
 fn an_empty_or_oversized_list_of_missed_sources_is_malformed() {
     let long: Vec<String> = (0..3).map(|n| format!("{n}{}", "s".repeat(100))).collect();
     let long: Vec<&str> = long.iter().map(String::as_str).collect();
-    let mut replicas = FoldHarness::with(4, named_genesis(Rules::Two));
-    replicas.all_tick(START_SECS);
-    for missed in [missed(&[], None), missed(&long, None)] {
+    let mut replicas = FoldHarness::with_genesis(4, genesis_with_named_source(Rules::Two));
+    replicas.tick_all_replicas(START_SECS);
+    for missed in [missed_samples(&[], None), missed_samples(&long, None)] {
         let seen = summary(&[]);
         let header = ReportHeader { missed, ..header(3, 100, 1012, &seen) };
         assert_eq!(replicas.apply(replicas.signed_report(header, &seen)).changes, [FoldChange::Malformed]);
@@ -170,14 +171,14 @@ fn an_empty_or_oversized_list_of_missed_sources_is_malformed() {
     let long: BTreeSet<SourceId> = long.iter().map(|name| source(name)).collect();
     let sources = MissedSources { named: long.clone(), ..MissedSources::default() };
     assert_eq!(
-        MissedSamples::of(sources),
+        MissedSamples::from_sources(sources),
         MissedSamples::Anything,
         "an oversized list collapses to `Anything`"
     );
     let sources = MissedSources { unheard: UnconfirmedSources::Of(long), ..MissedSources::default() };
     assert_eq!(
-        MissedSamples::of(sources),
-        not_received(UnconfirmedSources::Anybody),
+        MissedSamples::from_sources(sources),
+        unconfirmed_samples(UnconfirmedSources::Anybody),
         "samples that arrived still count"
     );
 }

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::{
-    evidence::{EvidenceKind, false_signature},
+    evidence::{EvidenceKind, first_invalid_signature},
     log::refusal::EvidenceRefusal,
 };
 use quorate_types::{Evidence, Signature, SignedStatement, StatementKind, statement_bytes};
@@ -14,7 +14,7 @@ const HEAD: u8 = 1;
 
 impl FoldHarness {
     /// Returns evidence that a replica signed two conflicting statements of this kind.
-    fn contradiction(
+    fn conflicting_statements(
         &self,
         replica: usize,
         (kind, protocol): (StatementKind, u8),
@@ -31,13 +31,13 @@ impl FoldHarness {
     /// Returns evidence that a replica voted twice in one view.
     pub(super) fn double_vote(&self, replica: usize, view: u64) -> Evidence {
         let bodies = [b"a", b"b"].map(|block| bytes_of(&(view, 7_u64, Digest::of(block))));
-        self.contradiction(replica, (StatementKind::Vote, 1), bodies)
+        self.conflicting_statements(replica, (StatementKind::Vote, 1), bodies)
     }
 
     /// Returns evidence that a replica signed two conflicting endorsements of one subject.
     pub(super) fn double_endorsement(&self, replica: usize, kind: u8, number: u64, of: &str) -> Evidence {
         let bodies = [b"a", b"b"].map(|digest| bytes_of(&(kind, number, of.to_owned(), Digest::of(digest))));
-        self.contradiction(replica, (StatementKind::Endorsement, 0), bodies)
+        self.conflicting_statements(replica, (StatementKind::Endorsement, 0), bodies)
     }
 
     /// Returns evidence that r0 proposed with a certificate whose signature at index `false_at` is invalid.
@@ -82,7 +82,7 @@ fn bytes_of(value: &impl borsh::BorshSerialize) -> Vec<u8> {
 }
 
 /// Returns the evidence with its signatures replaced by invalid ones.
-fn unsigned(evidence: Evidence) -> Evidence {
+fn with_invalid_signatures(evidence: Evidence) -> Evidence {
     match evidence {
         Evidence::Contradiction { offender, statements } => {
             let statements = statements
@@ -93,14 +93,16 @@ fn unsigned(evidence: Evidence) -> Evidence {
     }
 }
 
-/// FOLD-V1 to FOLD-V3.
+/// Checks rules FOLD-V1 to FOLD-V3.
 #[test]
 fn an_offence_is_logged_once_up_to_a_limit_per_kind() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     for view in 1..=4 {
         let evidence = replicas.double_vote(2, view);
-        let is_forged =
-            matches!(replicas.accuse(unsigned(evidence.clone())), Some(EvidenceRefusal::NotVerified(_)));
+        let is_forged = matches!(
+            replicas.accuse(with_invalid_signatures(evidence.clone())),
+            Some(EvidenceRefusal::NotVerified(_))
+        );
         assert!(is_forged, "view {view}");
         assert_eq!(replicas.accuse(evidence.clone()), None, "view {view}");
         assert_eq!(replicas.accuse(evidence), Some(EvidenceRefusal::Duplicate), "view {view}");
@@ -112,20 +114,20 @@ fn an_offence_is_logged_once_up_to_a_limit_per_kind() {
 
 #[test]
 fn redundant_evidence_is_refused_before_its_signatures_are_verified() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     for view in 1..=4 {
         assert_eq!(replicas.accuse(replicas.double_vote(2, view)), None);
     }
     // The signatures are invalid, but the evidence is refused before they are checked.
     for (view, why) in [(4, EvidenceRefusal::Duplicate), (5, EvidenceRefusal::Enough)] {
-        assert_eq!(replicas.accuse(unsigned(replicas.double_vote(2, view))), Some(why));
+        assert_eq!(replicas.accuse(with_invalid_signatures(replicas.double_vote(2, view))), Some(why));
     }
 }
 
-/// FOLD-V4.
+/// Checks rule FOLD-V4.
 #[test]
 fn evidence_about_an_unknown_target_or_shard_is_not_stored() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     for (kind, of) in [
         (PLAN, "pond"),
         (PLAN, "0"),
@@ -144,10 +146,10 @@ fn evidence_about_an_unknown_target_or_shard_is_not_stored() {
     assert_eq!(logged, [EvidenceKind::DoubleEndorsement; 2]);
 }
 
-/// FOLD-V5.
+/// Checks rule FOLD-V5.
 #[test]
 fn only_the_certificate_signature_that_the_evidence_names_is_verified() {
-    let with = |rules| FoldHarness::with(4, Genesis { rules, ..genesis() });
+    let with = |rules| FoldHarness::with_genesis(4, Genesis { rules, ..genesis() });
     // Each row: the index of the invalid signature, the index that the evidence names, and whether the
     // evidence is logged.
     let cases = [(0, 0, true), (1, 0, false), (1, 1, true), (0, 1, false), (1, 7, false), (9, 0, false)];
@@ -160,7 +162,7 @@ fn only_the_certificate_signature_that_the_evidence_names_is_verified() {
     }
     let mut replicas = with(Rules::Two);
     let evidence = replicas.false_certificate(1);
-    assert_eq!(false_signature(&evidence, replicas.state.committee()), Some(1));
+    assert_eq!(first_invalid_signature(&evidence, replicas.state.committee()), Some(1));
     assert!(replicas.accuse(evidence).is_some(), "evidence without an index refers to the first signature");
 
     let mut replicas = with(Rules::One);
@@ -170,12 +172,12 @@ fn only_the_certificate_signature_that_the_evidence_names_is_verified() {
     assert_eq!(replicas.accuse(evidence), None);
 }
 
-/// FOLD-V1.
+/// Checks rule FOLD-V1.
 #[test]
 fn a_proposal_out_of_turn_is_evidence_from_rules_2_on() {
     for (rules, false_at, is_logged) in [(Rules::Two, 9, true), (Rules::One, 9, false), (Rules::One, 1, true)]
     {
-        let mut replicas = FoldHarness::with(4, Genesis { rules, ..genesis() });
+        let mut replicas = FoldHarness::with_genesis(4, Genesis { rules, ..genesis() });
         let evidence = replicas.proposal(2, false_at);
         assert_eq!(replicas.accuse(evidence).is_none(), is_logged, "{rules}, {false_at}");
     }

@@ -57,14 +57,14 @@ pub(super) fn unbind(target: &str, key: &SecretKey) -> OperatorAction {
     OperatorAction::UnbindAgent { target: target_id(target), keyid: key.public().id() }
 }
 
-pub(super) fn agent_number(number: u64) -> SecretKey {
+pub(super) fn numbered_agent_key(number: u64) -> SecretKey {
     let mut seed = [7; 32];
     seed[..8].copy_from_slice(&number.to_le_bytes());
     SecretKey::from_seed(&seed)
 }
 
 impl FoldHarness {
-    pub(super) fn signed(&self, request: OperatorAction, counter: u64) -> OperatorRequest {
+    pub(super) fn build_request(&self, request: OperatorAction, counter: u64) -> OperatorRequest {
         let committee = self.state.committee();
         let expires_at = UnixMillis::new(4_000_000_000_000);
         OperatorRequest {
@@ -83,7 +83,7 @@ impl FoldHarness {
         counter: u64,
         request: OperatorAction,
     ) -> AppliedChanges {
-        let envelope = self.signed(request, counter).sign(&operator_keys()[operator]).to_json();
+        let envelope = self.build_request(request, counter).sign(&operator_keys()[operator]).to_json();
         self.apply(ControlCommand::OperatorRequest { envelope })
     }
 
@@ -95,7 +95,7 @@ impl FoldHarness {
         request: OperatorAction,
     ) -> AppliedChanges {
         let applied = self.submit_request(operator, counter, request);
-        assert_eq!(refused(&applied), None);
+        assert_eq!(operator_refusal(&applied), None);
         applied
     }
 
@@ -105,15 +105,15 @@ impl FoldHarness {
     }
 
     /// Closes windows until the cycle number reaches `cycle`.
-    pub(super) fn cycles_until(&mut self, cycle: u64) {
+    pub(super) fn run_until_cycle(&mut self, cycle: u64) {
         while self.state.cycle().number() < cycle {
             let window = 100 + self.state.cycle().number();
-            self.full_window(window, &summary(&[("queue", 1)]));
+            self.close_window_with_all_reports(window, &summary(&[("queue", 1)]));
         }
     }
 }
 
-pub(super) fn refused(applied: &AppliedChanges) -> Option<OperatorRefusal> {
+pub(super) fn operator_refusal(applied: &AppliedChanges) -> Option<OperatorRefusal> {
     applied.changes.iter().find_map(|change| {
         let FoldChange::OperatorRequestRefused { why, .. } = change else { return None };
         Some(why.clone())
@@ -134,13 +134,13 @@ fn receipt_refusal(applied: &AppliedChanges) -> Option<ReceiptRefusal> {
     })
 }
 
-/// FOLD-O1.
+/// Checks rule FOLD-O1.
 #[test]
 fn a_request_not_signed_by_an_operator_for_this_cluster_and_epoch_changes_nothing() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let root = replicas.state.root();
     let sealed = |request: &OperatorRequest, key: &SecretKey| request.sign(key).to_json();
-    let good = replicas.signed(stop(&["pool"]), 1);
+    let good = replicas.build_request(stop(&["pool"]), 1);
     let ana = &operator_keys()[ANA];
     let cases = [
         ("a stranger's", sealed(&good, &agent())),
@@ -152,73 +152,82 @@ fn a_request_not_signed_by_an_operator_for_this_cluster_and_epoch_changes_nothin
     ];
     for (what, envelope) in cases {
         let applied = replicas.apply(ControlCommand::OperatorRequest { envelope });
-        assert!(matches!(refused(&applied), Some(OperatorRefusal::NotVerified(_))), "{what}: {applied:?}");
+        assert!(
+            matches!(operator_refusal(&applied), Some(OperatorRefusal::NotVerified(_))),
+            "{what}: {applied:?}"
+        );
         assert_eq!(applied.changes.len(), 1, "{what}");
         assert_eq!(replicas.state.root(), root, "{what}");
     }
 }
 
-/// FOLD-O2.
+/// Checks rule FOLD-O2.
 #[test]
 fn a_stale_counter_is_refused_and_a_failed_request_cannot_be_replayed() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     replicas.submit_accepted(ANA, 5, stop(&["pool"]));
     let replayed = |got, last| Some(OperatorRefusal::OldCounter { got, last });
-    assert_eq!(refused(&replicas.submit_request(ANA, 5, resume(&["pool"]))), replayed(5, 5));
-    assert_eq!(refused(&replicas.submit_request(ANA, 4, resume(&["pool"]))), replayed(4, 5));
+    assert_eq!(operator_refusal(&replicas.submit_request(ANA, 5, resume(&["pool"]))), replayed(5, 5));
+    assert_eq!(operator_refusal(&replicas.submit_request(ANA, 4, resume(&["pool"]))), replayed(4, 5));
     let duplicate = |took_effect| Some(OperatorRefusal::Duplicate { took_effect });
-    assert_eq!(refused(&replicas.submit_request(ANA, 5, stop(&["pool"]))), duplicate(true));
+    assert_eq!(operator_refusal(&replicas.submit_request(ANA, 5, stop(&["pool"]))), duplicate(true));
     replicas.submit_accepted(ANA, 6, resume(&["pool"]));
     // A resume that fails because nothing is stopped still consumes its counter, so it cannot lift a later
     // stop.
     let not_stopped = Some(OperatorRefusal::NotStopped(target_id("pool")));
-    assert_eq!(refused(&replicas.submit_request(ANA, 7, resume(&["pool"]))), not_stopped);
+    assert_eq!(operator_refusal(&replicas.submit_request(ANA, 7, resume(&["pool"]))), not_stopped);
     replicas.submit_accepted(BEA, 1, stop(&["pool"]));
-    assert_eq!(refused(&replicas.submit_request(ANA, 7, resume(&["pool"]))), duplicate(false));
+    assert_eq!(operator_refusal(&replicas.submit_request(ANA, 7, resume(&["pool"]))), duplicate(false));
     assert_eq!(replicas.modes()[1], Mode::Hold, "each key has a separate counter");
-    assert_eq!(refused(&replicas.submit_request(BOB, 0, stop(&["pool"]))), replayed(0, 0));
+    assert_eq!(operator_refusal(&replicas.submit_request(BOB, 0, stop(&["pool"]))), replayed(0, 0));
 }
 
-/// FOLD-O2.
+/// Checks rule FOLD-O2.
 #[test]
 fn one_request_cannot_exhaust_a_keys_counter() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let ahead = |got, most| Some(OperatorRefusal::CounterAhead { got, most });
     assert_eq!(
-        refused(&replicas.submit_request(ANA, u64::MAX, stop(&["pool"]))),
+        operator_refusal(&replicas.submit_request(ANA, u64::MAX, stop(&["pool"]))),
         ahead(u64::MAX, MAX_COUNTER_JUMP)
     );
     let far = MAX_COUNTER_JUMP + 1;
-    assert_eq!(refused(&replicas.submit_request(ANA, far, stop(&["pool"]))), ahead(far, MAX_COUNTER_JUMP));
+    assert_eq!(
+        operator_refusal(&replicas.submit_request(ANA, far, stop(&["pool"]))),
+        ahead(far, MAX_COUNTER_JUMP)
+    );
     assert_eq!(replicas.modes()[1], Mode::Act, "a refused request has no effect and consumes no counter");
     replicas.submit_accepted(ANA, MAX_COUNTER_JUMP, stop(&["pool"]));
     replicas.submit_accepted(ANA, 2 * MAX_COUNTER_JUMP, revoke(&["pool"]));
     let most = 3 * MAX_COUNTER_JUMP;
-    assert_eq!(refused(&replicas.submit_request(ANA, most + 1, stop(&["pool"]))), ahead(most + 1, most));
+    assert_eq!(
+        operator_refusal(&replicas.submit_request(ANA, most + 1, stop(&["pool"]))),
+        ahead(most + 1, most)
+    );
 }
 
-/// FOLD-O2.
+/// Checks rule FOLD-O2.
 #[test]
 fn an_expired_resume_does_not_lift_a_later_stop() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let now = replicas.state.now().expect("all four replicas have ticked");
-    let ends = |at| OperatorRequest { expires_at: at, ..replicas.signed(resume(&["pool"]), 5) };
+    let ends = |at| OperatorRequest { expires_at: at, ..replicas.build_request(resume(&["pool"]), 5) };
     let [withheld, in_time] = [ends(UnixMillis::new(now.as_millis() - 1)), ends(now)];
     let seal = |request: &OperatorRequest| request.sign(&operator_keys()[ANA]).to_json();
     replicas.submit_accepted(BEA, 1, stop(&["pool"]));
     let applied = replicas.apply(ControlCommand::OperatorRequest { envelope: seal(&withheld) });
-    assert_eq!(refused(&applied), Some(OperatorRefusal::Expired(withheld.expires_at)));
+    assert_eq!(operator_refusal(&applied), Some(OperatorRefusal::Expired(withheld.expires_at)));
     assert_eq!(replicas.modes()[1], Mode::Hold);
     let applied = replicas.apply(ControlCommand::OperatorRequest { envelope: seal(&in_time) });
-    assert_eq!(refused(&applied), None, "the expired request did not consume the counter");
+    assert_eq!(operator_refusal(&applied), None, "the expired request did not consume the counter");
 }
 
-/// FOLD-O3.
+/// Checks rule FOLD-O3.
 #[test]
 fn a_request_takes_effect_for_all_its_targets_or_for_none() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let unknown = Some(OperatorRefusal::UnknownTarget(target_id("none")));
-    assert_eq!(refused(&replicas.submit_request(ANA, 1, stop(&["none", "pool"]))), unknown);
+    assert_eq!(operator_refusal(&replicas.submit_request(ANA, 1, stop(&["none", "pool"]))), unknown);
     assert_eq!(replicas.modes(), [Mode::Act, Mode::Act]);
     replicas.submit_accepted(
         BEA,
@@ -227,16 +236,16 @@ fn a_request_takes_effect_for_all_its_targets_or_for_none() {
     );
     assert_eq!(replicas.modes(), [Mode::Hold, Mode::Hold]);
     // Ana may resume her owner's pool but not the dag. The request names both, so neither is resumed.
-    let both = refused(&replicas.submit_request(ANA, 2, resume(&["dag", "pool"])));
+    let both = operator_refusal(&replicas.submit_request(ANA, 2, resume(&["dag", "pool"])));
     assert!(matches!(both, Some(OperatorRefusal::NotPermitted { .. })), "{both:?}");
     assert_eq!(replicas.modes(), [Mode::Hold, Mode::Hold]);
     replicas.submit_accepted(ANA, 3, resume_all());
     assert_eq!(replicas.modes(), [Mode::Hold, Mode::Act], "only the targets that Ana may resume are resumed");
-    let nothing = refused(&replicas.submit_request(ANA, 4, resume_all()));
+    let nothing = operator_refusal(&replicas.submit_request(ANA, 4, resume_all()));
     assert_eq!(nothing, Some(OperatorRefusal::NothingToResume("ana".to_owned())));
 }
 
-/// FOLD-O4 and FOLD-O5.
+/// Checks rules FOLD-O4 and FOLD-O5.
 #[test]
 fn a_stop_remains_until_its_operator_or_the_owner_lifts_it() {
     // Each row: the operators who stop owner-0's pool, the operator who resumes it, whether the resume is
@@ -252,11 +261,11 @@ fn a_stop_remains_until_its_operator_or_the_owner_lifts_it() {
         (&[BEA, BOB], BEA, true, true),
     ];
     for (stoppers, resumes, passes, stopped) in cases {
-        let mut replicas = FoldHarness::started(4);
+        let mut replicas = FoldHarness::with_agreed_time(4);
         for operator in stoppers {
             replicas.submit_accepted(*operator, 1, stop(&["pool"]));
         }
-        let why = refused(&replicas.submit_request(resumes, 2, resume(&["pool"])));
+        let why = operator_refusal(&replicas.submit_request(resumes, 2, resume(&["pool"])));
         let what = format!("{stoppers:?} stop, {resumes} resumes: {why:?}");
         assert_eq!(why.is_none(), passes, "{what}");
         assert!(why.is_none_or(|why| matches!(why, OperatorRefusal::NotPermitted { .. })), "{what}");
@@ -266,7 +275,7 @@ fn a_stop_remains_until_its_operator_or_the_owner_lifts_it() {
     }
 }
 
-/// FOLD-O5.
+/// Checks rule FOLD-O5.
 #[test]
 fn a_resume_lifts_no_stop_that_its_signer_has_not_seen() {
     // Each row: the stops of owner-0's pool in order, the operator who resumes it, the stops that the resume
@@ -288,7 +297,7 @@ fn a_resume_lifts_no_stop_that_its_signer_has_not_seen() {
     ];
     for (stops, operator, saw, expected) in cases {
         let what = format!("{stops:?}, {operator} resumes and saw {saw:?}");
-        let mut replicas = FoldHarness::started(4);
+        let mut replicas = FoldHarness::with_agreed_time(4);
         for (stopper, counter) in stops {
             replicas.submit_accepted(*stopper, *counter, stop(&["pool"]));
         }
@@ -299,7 +308,7 @@ fn a_resume_lifts_no_stop_that_its_signer_has_not_seen() {
         let before = stands(&replicas);
         let request =
             OperatorAction::Resume { targets: select_targets(&["pool"]), seen: acknowledged_stops(saw) };
-        let why = refused(&replicas.submit_request(operator, 8, request));
+        let why = operator_refusal(&replicas.submit_request(operator, 8, request));
         match expected {
             Some(left) => {
                 assert_eq!(why, None, "{what}");
@@ -314,10 +323,10 @@ fn a_resume_lifts_no_stop_that_its_signer_has_not_seen() {
     }
 }
 
-/// FOLD-O5.
+/// Checks rule FOLD-O5.
 #[test]
 fn a_resume_of_all_targets_leaves_those_that_were_stopped_later() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     replicas.submit_accepted(BEA, 1, stop(&["pool"]));
     let all = |counter| OperatorAction::Resume {
         targets: TargetSelection::All(AllTargets::All),
@@ -326,17 +335,17 @@ fn a_resume_of_all_targets_leaves_those_that_were_stopped_later() {
     replicas.submit_accepted(BEA, 2, stop(&["dag"]));
     replicas.submit_accepted(BEA, 3, all(1));
     assert_eq!(replicas.modes(), [Mode::Hold, Mode::Act], "the later stop holds");
-    let later = refused(&replicas.submit_request(BEA, 4, all(1)));
+    let later = operator_refusal(&replicas.submit_request(BEA, 4, all(1)));
     let expected = OperatorRefusal::StoppedLater { target: target_id("dag"), operator: "bea".to_owned() };
     assert_eq!(later, Some(expected));
     replicas.submit_accepted(BEA, 5, all(2));
     assert_eq!(replicas.modes(), [Mode::Act, Mode::Act]);
 }
 
-/// FOLD-O4.
+/// Checks rule FOLD-O4.
 #[test]
 fn stopping_again_never_weakens_a_stop() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     replicas.submit_accepted(ANA, 1, stop(&["pool"]));
     assert_eq!(replicas.modes()[1], Mode::Hold);
     replicas.submit_accepted(BEA, 1, revoke(&["pool"]));
@@ -347,64 +356,64 @@ fn stopping_again_never_weakens_a_stop() {
     assert_eq!(replicas.state.operations().target(1).expect("the pool exists").stops().count(), 2);
 }
 
-/// FOLD-O6.
+/// Checks rule FOLD-O6.
 #[test]
-fn a_resume_leaves_the_earlier_plan_on_hold_and_the_next_one_acts() {
+fn after_a_resume_the_earlier_plan_stays_on_hold_and_the_next_plan_may_be_applied() {
     for (request, kept) in [(stop(&["pool"]), Mode::Hold), (revoke(&["pool"]), Mode::Revoked)] {
-        let mut replicas = FoldHarness::started(4);
-        replicas.cycles_until(2);
+        let mut replicas = FoldHarness::with_agreed_time(4);
+        replicas.run_until_cycle(2);
         let first = plan(&replicas.state, 2, Digest::ZERO, 1020);
-        assert_eq!(plan_refusal(&replicas.log(&first)), None);
+        assert_eq!(plan_refusal(&replicas.log_plan(&first)), None);
         replicas.submit_accepted(BEA, 1, request);
         assert_eq!(replicas.modes()[1], kept);
         let applied = replicas.submit_accepted(ANA, 1, resume(&["pool"]));
         assert_eq!(replicas.modes()[1], kept, "the plan was logged before the stop");
         assert_eq!(heads(&applied)[0].targets[1].mode, kept);
-        replicas.cycles_until(3);
+        replicas.run_until_cycle(3);
         let second = plan(&replicas.state, 3, digest(&first), 1030);
-        let applied = replicas.log(&second);
+        let applied = replicas.log_plan(&second);
         assert_eq!(plan_refusal(&applied), None);
         let line = &heads(&applied)[0].targets[1];
         assert_eq!((line.mode, line.plan), (Mode::Act, digest(&second)));
     }
     // Without a plan, there is nothing to keep on hold.
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     replicas.submit_accepted(ANA, 1, revoke(&["pool"]));
     replicas.submit_accepted(ANA, 2, resume(&["pool"]));
     assert_eq!(replicas.modes()[1], Mode::Act);
 }
 
-/// FOLD-O7.
+/// Checks rule FOLD-O7.
 #[test]
 fn a_plan_for_a_stopped_target_and_one_that_was_decided_before_the_resume_are_refused() {
-    let mut replicas = FoldHarness::started(4);
-    replicas.cycles_until(2);
+    let mut replicas = FoldHarness::with_agreed_time(4);
+    replicas.run_until_cycle(2);
     let decided = plan(&replicas.state, 2, Digest::ZERO, 1020);
     replicas.submit_accepted(ANA, 1, stop(&["pool"]));
-    assert_eq!(plan_refusal(&replicas.log(&decided)), Some(PlanRefusal::Stopped));
+    assert_eq!(plan_refusal(&replicas.log_plan(&decided)), Some(PlanRefusal::Stopped));
     replicas.submit_accepted(ANA, 2, resume(&["pool"]));
-    assert_eq!(plan_refusal(&replicas.log(&decided)), Some(PlanRefusal::BeforeResume));
+    assert_eq!(plan_refusal(&replicas.log_plan(&decided)), Some(PlanRefusal::BeforeResume));
     assert_eq!(replicas.state.newest_seq(&target_id("pool")), Some(CycleNumber::ZERO));
-    replicas.cycles_until(3);
-    assert_eq!(plan_refusal(&replicas.log(&plan(&replicas.state, 3, Digest::ZERO, 1030))), None);
+    replicas.run_until_cycle(3);
+    assert_eq!(plan_refusal(&replicas.log_plan(&plan(&replicas.state, 3, Digest::ZERO, 1030))), None);
 }
 
-/// FOLD-O8.
+/// Checks rule FOLD-O8.
 #[test]
 fn the_snapshot_names_the_stopped_targets_and_who_stopped_them() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     replicas.submit_accepted(BEA, 1, stop(&["pool"]));
-    let closed = replicas.full_window(100, &summary(&[("queue", 1)]));
+    let closed = replicas.close_window_with_all_reports(100, &summary(&[("queue", 1)]));
     let stopped = replicas.state.snapshot(&closed).stopped;
     assert_eq!(stopped, BTreeMap::from([(target_id("pool"), vec!["bea".to_owned()])]));
     replicas.submit_accepted(BEA, 2, resume(&["pool"]));
     assert_eq!(replicas.state.snapshot(&closed).stopped, BTreeMap::new());
 }
 
-/// FOLD-O9.
+/// Checks rule FOLD-O9.
 #[test]
 fn a_head_follows_an_accepted_stop_or_resume_at_once() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let before = replicas.state.root();
     let numbers = |applied: &AppliedChanges| -> Vec<u64> {
         heads(applied).iter().map(|head| head.number.number()).collect()
@@ -423,31 +432,31 @@ fn a_head_follows_an_accepted_stop_or_resume_at_once() {
     assert_eq!(numbers(&replicas.submit_accepted(BEA, 1, stop(&["pool"]))), [first + 1]);
     assert_eq!(numbers(&replicas.submit_accepted(BEA, 2, resume(&["pool"]))), [first + 2]);
     assert_eq!(
-        numbers(&replicas.submit_accepted(ANA, 2, bind("pool", &agent_number(1)))),
+        numbers(&replicas.submit_accepted(ANA, 2, bind("pool", &numbered_agent_key(1)))),
         [first + 3],
         "the roster changes"
     );
     assert_eq!(numbers(&replicas.submit_request(ANA, 3, resume(&["none"]))), [0; 0]);
 }
 
-/// FOLD-O9.
+/// Checks rule FOLD-O9.
 #[test]
 fn without_agreed_time_the_first_head_shows_the_stop() {
     let mut replicas = FoldHarness::new(4);
     let applied = replicas.submit_accepted(ANA, 1, stop(&["pool"]));
     assert_eq!(heads(&applied).len(), 0);
-    let ticked = replicas.all_tick(START_SECS);
+    let ticked = replicas.tick_all_replicas(START_SECS);
     let first = ticked.iter().flat_map(heads).next().expect("agreed time gives the first head");
     assert_eq!(first.targets[1].mode, Mode::Hold);
 }
 
-/// FOLD-O10 to FOLD-O12.
+/// Checks rules FOLD-O10 to FOLD-O12.
 #[test]
 fn only_receipts_from_bound_keys_are_accepted() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
-    replicas.log(&plan);
-    let (first, second) = (agent(), agent_number(1));
+    replicas.log_plan(&plan);
+    let (first, second) = (agent(), numbered_agent_key(1));
     let answer = |replicas: &mut FoldHarness, key: &SecretKey, counter| {
         // Two agents never send identical receipts.
         let is_first = key.public() == first.public();
@@ -473,10 +482,10 @@ fn only_receipts_from_bound_keys_are_accepted() {
     assert!(matches!(refusal, Some(ReceiptRefusal::NotVerified(_))), "{refusal:?}");
 }
 
-/// FOLD-O19.
+/// Checks rule FOLD-O19.
 #[test]
 fn one_request_changes_the_agents_of_all_its_targets_or_of_none() {
-    let (old, new) = (agent(), agent_number(1));
+    let (old, new) = (agent(), numbered_agent_key(1));
     let change = |bind: Option<&SecretKey>, unbind: Option<&SecretKey>| OperatorAction::ChangeAgents {
         targets: ["dag", "pool"].map(target_id).into(),
         bind: bind.map(raw_public_key),
@@ -487,34 +496,34 @@ fn one_request_changes_the_agents_of_all_its_targets_or_of_none() {
             replicas.state.operations().target(index).is_some_and(|permit| permit.is_bound(key.public().id()))
         })
     };
-    let mut two_owners = FoldHarness::started(4);
-    let why = refused(&two_owners.submit_request(BEA, 1, change(Some(&new), None)));
+    let mut two_owners = FoldHarness::with_agreed_time(4);
+    let why = operator_refusal(&two_owners.submit_request(BEA, 1, change(Some(&new), None)));
     assert!(matches!(why, Some(OperatorRefusal::NotPermitted { .. })), "{why:?}");
     assert_eq!(bound(&two_owners, &new), [false; 2]);
 
     let mut genesis = genesis();
     genesis.targets[0].owner = "owner-0".to_owned();
-    let mut replicas = FoldHarness::with(4, genesis.clone());
+    let mut replicas = FoldHarness::with_genesis(4, genesis.clone());
     replicas.submit_accepted(ANA, 1, bind("dag", &new));
     assert_eq!(
-        refused(&replicas.submit_request(ANA, 2, change(None, Some(&old)))),
+        operator_refusal(&replicas.submit_request(ANA, 2, change(None, Some(&old)))),
         Some(OperatorRefusal::LastKey)
     );
     assert_eq!(
-        refused(&replicas.submit_request(ANA, 3, change(Some(&owner_keys()[0]), None))),
+        operator_refusal(&replicas.submit_request(ANA, 3, change(Some(&owner_keys()[0]), None))),
         Some(OperatorRefusal::KeyTaken)
     );
-    assert!(refused(&replicas.submit_request(ANA, 4, change(Some(&new), Some(&new)))).is_some());
+    assert!(operator_refusal(&replicas.submit_request(ANA, 4, change(Some(&new), Some(&new)))).is_some());
     assert_eq!((bound(&replicas, &old), bound(&replicas, &new)), ([true; 2], [true, false]));
     for counter in [5, 6] {
         replicas.submit_accepted(ANA, counter, change(Some(&new), Some(&old)));
         assert_eq!((bound(&replicas, &old), bound(&replicas, &new)), ([false; 2], [true; 2]));
     }
 
-    let mut first = FoldHarness::with(4, Genesis { rules: Rules::One, ..genesis });
+    let mut first = FoldHarness::with_genesis(4, Genesis { rules: Rules::One, ..genesis });
     let before = first.state.operations().clone();
     assert!(matches!(
-        refused(&first.submit_request(ANA, 1, change(Some(&new), None))),
+        operator_refusal(&first.submit_request(ANA, 1, change(Some(&new), None))),
         Some(OperatorRefusal::NotVerified(_))
     ));
     assert_eq!(*first.state.operations(), before, "earlier releases consume no counter for this request");
@@ -527,12 +536,12 @@ fn receipt_signed_by(receipt: &Receipt, keys: &[&SecretKey]) -> Vec<u8> {
     Envelope::new(RECEIPT_TYPE, body, signatures).to_json()
 }
 
-/// FOLD-O10 and FOLD-O11.
+/// Checks rules FOLD-O10 and FOLD-O11.
 #[test]
 fn a_binding_needs_the_owners_operator_and_a_valid_key() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let keyid = |key: &SecretKey| key.public().id();
-    let (spare, other) = (agent_number(1), agent_number(2));
+    let (spare, other) = (numbered_agent_key(1), numbered_agent_key(2));
     let replace = |key: &SecretKey, replaced: &SecretKey| OperatorAction::BindAgent {
         target: target_id("pool"),
         ed25519: raw_public_key(key),
@@ -556,7 +565,7 @@ fn a_binding_needs_the_owners_operator_and_a_valid_key() {
     ];
     let before = replicas.state.operations().target(1).cloned();
     for (counter, (operator, request, expected)) in (1..).zip(cases) {
-        let why = refused(&replicas.submit_request(operator, counter, request.clone()));
+        let why = operator_refusal(&replicas.submit_request(operator, counter, request.clone()));
         assert!(why.as_ref().is_some_and(expected), "{request}: {why:?}");
         assert_eq!(replicas.state.operations().target(1).cloned(), before, "{request}");
     }
@@ -565,32 +574,32 @@ fn a_binding_needs_the_owners_operator_and_a_valid_key() {
     assert_eq!(pool.agents().map(PublicKey::id).collect::<Vec<_>>(), [keyid(&spare)]);
 }
 
-/// FOLD-O10.
+/// Checks rule FOLD-O10.
 #[test]
 fn a_targets_current_and_lifetime_key_bindings_are_limited() {
-    let mut replicas = FoldHarness::started(1);
+    let mut replicas = FoldHarness::with_agreed_time(1);
     for number in 1..8 {
-        replicas.submit_accepted(ANA, number, bind("pool", &agent_number(number)));
+        replicas.submit_accepted(ANA, number, bind("pool", &numbered_agent_key(number)));
     }
-    let full = refused(&replicas.submit_request(ANA, 8, bind("pool", &agent_number(8))));
+    let full = operator_refusal(&replicas.submit_request(ANA, 8, bind("pool", &numbered_agent_key(8))));
     assert!(matches!(full, Some(OperatorRefusal::TooManyKeys { most: 8, .. })), "{full:?}");
     for number in 8..256 {
-        let replaces = Some(agent_number(number - 1).public().id());
-        let ed25519 = raw_public_key(&agent_number(number));
+        let replaces = Some(numbered_agent_key(number - 1).public().id());
+        let ed25519 = raw_public_key(&numbered_agent_key(number));
         let target = target_id("pool");
         replicas.submit_accepted(ANA, 100 + number, OperatorAction::BindAgent { target, ed25519, replaces });
     }
-    let replaces = Some(agent_number(255).public().id());
+    let replaces = Some(numbered_agent_key(255).public().id());
     let target = target_id("pool");
     let one_more =
-        OperatorAction::BindAgent { target, ed25519: raw_public_key(&agent_number(256)), replaces };
-    let full = refused(&replicas.submit_request(ANA, 1000, one_more));
+        OperatorAction::BindAgent { target, ed25519: raw_public_key(&numbered_agent_key(256)), replaces };
+    let full = operator_refusal(&replicas.submit_request(ANA, 1000, one_more));
     assert!(matches!(full, Some(OperatorRefusal::TooManyKeys { most: 256, .. })), "{full:?}");
     // A key that was bound before can be bound again.
-    let replaces = Some(agent_number(255).public().id());
+    let replaces = Some(numbered_agent_key(255).public().id());
     let back = OperatorAction::BindAgent {
         target: target_id("pool"),
-        ed25519: raw_public_key(&agent_number(20)),
+        ed25519: raw_public_key(&numbered_agent_key(20)),
         replaces,
     };
     replicas.submit_accepted(ANA, 1001, back);
@@ -599,7 +608,7 @@ fn a_targets_current_and_lifetime_key_bindings_are_limited() {
 #[test]
 fn validating_a_request_gives_the_same_result_as_applying_it() {
     use crate::{fold::EpochContext, operator_request::VerifiedOperatorRequest};
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let requests = [
         (BEA, 1, stop(&["pool"])),
         (BOB, 1, resume(&["pool"])),
@@ -614,14 +623,15 @@ fn validating_a_request_gives_the_same_result_as_applying_it() {
                 seen: acknowledged_stops(&[(BEA, 1)]),
             },
         ),
-        (BEA, 5, bind("pool", &agent_number(1))),
-        (ANA, 4, bind("pool", &agent_number(1))),
-        (ANA, 5, bind("pool", &agent_number(1))),
-        (ANA, 6, unbind("pool", &agent_number(1))),
+        (BEA, 5, bind("pool", &numbered_agent_key(1))),
+        (ANA, 4, bind("pool", &numbered_agent_key(1))),
+        (ANA, 5, bind("pool", &numbered_agent_key(1))),
+        (ANA, 6, unbind("pool", &numbered_agent_key(1))),
         (ANA, 7, unbind("pool", &agent())),
     ];
     for (operator, counter, request) in requests {
-        let envelope = replicas.signed(request.clone(), counter).sign(&operator_keys()[operator]).to_json();
+        let envelope =
+            replicas.build_request(request.clone(), counter).sign(&operator_keys()[operator]).to_json();
         let state = &replicas.state;
         let (cluster, epoch) = (state.committee().cluster(), state.committee().epoch());
         let verified = VerifiedOperatorRequest::verify(&envelope, state.operators(), cluster, epoch);
@@ -630,8 +640,8 @@ fn validating_a_request_gives_the_same_result_as_applying_it() {
             operators: state.operators(),
             committee: state.committee(),
         };
-        let judged = state.operations().judge(&verified.expect("the request is signed"), parties);
-        let taken = refused(&replicas.apply(ControlCommand::OperatorRequest { envelope }));
+        let judged = state.operations().check_request(&verified.expect("the request is signed"), parties);
+        let taken = operator_refusal(&replicas.apply(ControlCommand::OperatorRequest { envelope }));
         assert_eq!(judged.err(), taken, "{request}");
     }
 }

@@ -2,13 +2,13 @@
 
 use super::*;
 
-/// FOLD-P4.
+/// Checks rule FOLD-P4.
 #[test]
 fn a_certified_plan_is_logged_and_a_head_follows_at_once() {
-    let mut replicas = FoldHarness::started(4);
-    replicas.full_window(100, &summary(&[("queue", 200)]));
+    let mut replicas = FoldHarness::with_agreed_time(4);
+    replicas.close_window_with_all_reports(100, &summary(&[("queue", 200)]));
     let plan = plan(&replicas.state, 1, Digest::ZERO, 1012);
-    let applied = replicas.log(&plan);
+    let applied = replicas.log_plan(&plan);
     assert!(
         matches!(&applied.changes[0], FoldChange::PlanLogged(logged) if logged.digest() == digest(&plan))
     );
@@ -21,7 +21,7 @@ fn a_certified_plan_is_logged_and_a_head_follows_at_once() {
     );
     assert_eq!((head.targets[1].seq, head.targets[1].plan), (plan.seq, digest(&plan)));
     assert_eq!((head.targets[0].seq, head.targets[0].mode), (CycleNumber::ZERO, Mode::Act));
-    let window = replicas.full_window(101, &summary(&[]));
+    let window = replicas.close_window_with_all_reports(101, &summary(&[]));
     let snapshot = replicas.state.snapshot(&window);
     let known = &snapshot.targets[&target_id("pool")];
     assert_eq!(known.newest_plan, digest(&plan));
@@ -32,10 +32,10 @@ fn a_certified_plan_is_logged_and_a_head_follows_at_once() {
     assert_eq!(known.state, DesiredState::Slots { slots: 8 }, "only a receipt changes the recorded state");
 }
 
-/// FOLD-P4.
+/// Checks rule FOLD-P4.
 #[test]
 fn only_the_stored_certificate_depends_on_the_signers() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
     let mut other = replicas.clone();
     let applied = replicas.apply(ControlCommand::Certified { envelope: replicas.certify(&plan, 3) });
@@ -46,16 +46,19 @@ fn only_the_stored_certificate_depends_on_the_signers() {
         newest
     };
     assert_eq!((signers(&replicas), signers(&other)), (vec![3], vec![4]));
-    let (closed, others) = (replicas.full_window(101, &summary(&[])), other.full_window(101, &summary(&[])));
+    let (closed, others) = (
+        replicas.close_window_with_all_reports(101, &summary(&[])),
+        other.close_window_with_all_reports(101, &summary(&[])),
+    );
     assert_eq!(replicas.state.snapshot(&closed), other.state.snapshot(&others));
 }
 
-/// FOLD-P1, FOLD-P2 and FOLD-P3.
+/// Checks rules FOLD-P1, FOLD-P2 and FOLD-P3.
 #[test]
 fn refused_plans_change_nothing() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let first = plan(&replicas.state, 5, Digest::ZERO, START_SECS);
-    replicas.log(&first);
+    replicas.log_plan(&first);
     let next = Plan { prev: digest(&first), seq: CycleNumber::new(6), ..first.clone() };
     let too_few = replicas.certify(&next, 2);
     let issued = |seconds| Plan { issued_at: at(seconds), ..next.clone() };
@@ -69,39 +72,39 @@ fn refused_plans_change_nothing() {
     ];
     let root = replicas.state.root();
     for (plan, expected) in cases {
-        let applied = replicas.log(&plan);
+        let applied = replicas.log_plan(&plan);
         assert_eq!(plan_refusal(&applied), Some(&expected));
         assert_eq!(applied.changes.len(), 1);
     }
     let uncertified = replicas.apply(ControlCommand::Certified { envelope: too_few });
     assert!(matches!(plan_refusal(&uncertified), Some(PlanRefusal::NotCertified(_))));
-    let other_epoch = replicas.log(&Plan { epoch: Epoch::new(2), ..next.clone() });
+    let other_epoch = replicas.log_plan(&Plan { epoch: Epoch::new(2), ..next.clone() });
     assert!(matches!(plan_refusal(&other_epoch), Some(PlanRefusal::NotCertified(_))));
     assert_eq!(replicas.state.root(), root);
     assert_eq!(
-        plan_refusal(&replicas.log(&issued(START_SECS - 20))),
+        plan_refusal(&replicas.log_plan(&issued(START_SECS - 20))),
         None,
         "a plan exactly at the activation limit is accepted"
     );
 }
 
-/// FOLD-P5.
+/// Checks rule FOLD-P5.
 #[test]
 fn plans_are_remembered_for_an_hour() {
-    let mut replicas = FoldHarness::started(1);
+    let mut replicas = FoldHarness::with_agreed_time(1);
     let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
-    replicas.log(&plan);
+    replicas.log_plan(&plan);
     let recent = |replicas: &mut FoldHarness, window| {
-        let closed = replicas.full_window(window, &summary(&[]));
+        let closed = replicas.close_window_with_all_reports(window, &summary(&[]));
         replicas.state.snapshot(&closed).targets[&target_id("pool")].recent_plans.len()
     };
     assert_eq!(recent(&mut replicas, 458), 1, "closed at 4592");
     assert_eq!(recent(&mut replicas, 459), 0, "closed at 4602");
 }
 
-/// FOLD-H2.
+/// Checks rule FOLD-H2.
 #[test]
-fn heads_follow_each_slot_and_each_plan_with_rising_numbers() {
+fn each_time_slot_and_each_plan_produces_a_head_with_a_higher_number() {
     let mut replicas = FoldHarness::new(1);
     let mut numbers = |seconds| {
         let applied = replicas.tick(0, seconds);
@@ -113,11 +116,11 @@ fn heads_follow_each_slot_and_each_plan_with_rising_numbers() {
     assert_eq!(numbers(1010), head(2, 1010));
     assert_eq!(numbers(1055), head(3, 1055), "one head however many slots have passed");
     let plan = plan(&replicas.state, 1, Digest::ZERO, 1055);
-    let logged = replicas.log(&plan);
+    let logged = replicas.log_plan(&plan);
     assert_eq!(heads(&logged)[0].number, HeadNumber::new(4));
 }
 
-/// FOLD-H1.
+/// Checks rule FOLD-H1.
 #[test]
 fn shards_hold_256_targets_in_order() {
     let mut genesis = genesis();
@@ -125,7 +128,7 @@ fn shards_hold_256_targets_in_order() {
     let named = |number| Target { id: target_id(&format!("t{number:04}")), ..model.clone() };
     genesis.policies.clear();
     genesis.targets = (0..600).map(named).collect();
-    let mut replicas = FoldHarness::with(1, genesis);
+    let mut replicas = FoldHarness::with_genesis(1, genesis);
     let applied = replicas.tick(0, START_SECS);
     let sizes: Vec<_> =
         heads(&applied).iter().map(|head| (head.shard.number(), head.targets.len())).collect();
@@ -135,33 +138,33 @@ fn shards_hold_256_targets_in_order() {
 
 // A: receipts
 
-/// FOLD-A4.
+/// Checks rule FOLD-A4.
 #[test]
 fn a_receipt_updates_only_its_targets_state() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
-    replicas.log(&plan);
+    replicas.log_plan(&plan);
     let applied = replicas.submit_receipt(&receipt(&plan, 1));
     assert!(matches!(&applied.changes[..], [FoldChange::ReceiptLogged { .. }]));
-    let window = replicas.full_window(100, &summary(&[]));
+    let window = replicas.close_window_with_all_reports(100, &summary(&[]));
     let snapshot = replicas.state.snapshot(&window);
     assert_eq!(snapshot.targets[&target_id("pool")].state, DesiredState::Slots { slots: 12 });
     assert_eq!(snapshot.targets[&target_id("dag")].state, DesiredState::Running {});
 }
 
-/// FOLD-A4.
+/// Checks rule FOLD-A4.
 #[test]
 fn a_late_receipt_for_an_older_plan_changes_no_newer_state() {
-    let mut replicas = FoldHarness::started(4);
-    let second_agent = operators::agent_number(2);
+    let mut replicas = FoldHarness::with_agreed_time(4);
+    let second_agent = operators::numbered_agent_key(2);
     replicas.submit_request(0, 1, operators::bind("pool", &second_agent));
     let first = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
     let slots = |slots| DesiredState::Slots { slots };
     let second = Plan { prev: digest(&first), seq: CycleNumber::new(2), desired: slots(16), ..first.clone() };
-    replicas.log(&first);
-    replicas.log(&second);
+    replicas.log_plan(&first);
+    replicas.log_plan(&second);
     let pool = |replicas: &mut FoldHarness, window| {
-        let closed = replicas.full_window(window, &summary(&[]));
+        let closed = replicas.close_window_with_all_reports(window, &summary(&[]));
         replicas.state.snapshot(&closed).targets[&target_id("pool")].state
     };
     // The rows are the newer plan's receipt, the older plan's receipt from an agent that was down, and
@@ -178,12 +181,12 @@ fn a_late_receipt_for_an_older_plan_changes_no_newer_state() {
     }
 }
 
-/// FOLD-A1, FOLD-A2 and FOLD-A3.
+/// Checks rules FOLD-A1, FOLD-A2 and FOLD-A3.
 #[test]
 fn refused_receipts_change_nothing() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
-    replicas.log(&plan);
+    replicas.log_plan(&plan);
     let good = receipt(&plan, 7);
     replicas.submit_receipt(&good);
     let next = Receipt { counter: 8, ..good.clone() };
@@ -216,13 +219,13 @@ fn refused_receipts_change_nothing() {
     }
 }
 
-/// FOLD-A3 and FOLD-A4.
+/// Checks rules FOLD-A3 and FOLD-A4.
 #[test]
 fn receipts_in_any_order_are_each_logged_once_and_the_newest_sets_the_state() {
     let slots = |slots| DesiredState::Slots { slots };
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
-    replicas.log(&plan);
+    replicas.log_plan(&plan);
     let numbered = |counter: u64| Receipt {
         after: slots(u32::try_from(counter).expect("the counter is small")),
         ..receipt(&plan, counter)
@@ -265,20 +268,20 @@ fn receipts_in_any_order_are_each_logged_once_and_the_newest_sets_the_state() {
         if expected == newest {
             state = u32::try_from(counter).expect("the counter is small");
         }
-        let closed = replicas.full_window(window, &summary(&[]));
+        let closed = replicas.close_window_with_all_reports(window, &summary(&[]));
         let known = replicas.state.snapshot(&closed).targets[&target_id("pool")].state;
         assert_eq!(known, slots(state), "after {counter}");
     }
 }
 
-/// FOLD-A3.
+/// Checks rule FOLD-A3.
 #[test]
 fn a_receipt_that_two_keys_signed_is_logged_once_whichever_comes_last() {
-    let mut replicas = FoldHarness::started(4);
-    let key = operators::agent_number(2);
+    let mut replicas = FoldHarness::with_agreed_time(4);
+    let key = operators::numbered_agent_key(2);
     replicas.submit_request(0, 1, operators::bind("pool", &key));
     let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
-    replicas.log(&plan);
+    replicas.log_plan(&plan);
     let slots = |slots| DesiredState::Slots { slots };
     let (applied, reverted) = (
         receipt(&plan, 1),
@@ -294,7 +297,7 @@ fn a_receipt_that_two_keys_signed_is_logged_once_whichever_comes_last() {
         })
         .collect();
     assert_eq!(logged, [true, true, false, false]);
-    let closed = replicas.full_window(100, &summary(&[]));
+    let closed = replicas.close_window_with_all_reports(100, &summary(&[]));
     assert_eq!(replicas.state.snapshot(&closed).targets[&target_id("pool")].state, slots(3));
     // The older key's next receipt is still accepted.
     let envelope = signed_receipt(&receipt(&plan, 3), &agent());

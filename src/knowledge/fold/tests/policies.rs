@@ -2,7 +2,7 @@
 //! to FOLD-O16 and FOLD-F1 to FOLD-F4).
 
 use super::{
-    operators::{agent_number, bind, refused, stop},
+    operators::{bind, numbered_agent_key, operator_refusal, stop},
     *,
 };
 use crate::{
@@ -30,7 +30,7 @@ pub(super) fn change(state: &ReplicatedState, wanted: &[Policy]) -> OperatorActi
     let in_force = &state.genesis().policies;
     OperatorAction::ChangePolicies {
         in_force: policies_digest(in_force),
-        policies: PolicyList::between(in_force, wanted),
+        policies: PolicyList::from_difference(in_force, wanted),
         targets: None,
         sources: None,
         times: None,
@@ -64,21 +64,21 @@ impl FoldHarness {
         seconds: u64,
         request: OperatorAction,
     ) -> AppliedChanges {
-        let signed = OperatorRequest { expires_at: at(seconds), ..self.signed(request, counter) };
+        let signed = OperatorRequest { expires_at: at(seconds), ..self.build_request(request, counter) };
         let envelope = signed.sign(&operator_keys()[operator]).to_json();
         self.apply(ControlCommand::OperatorRequest { envelope })
     }
 
     fn signers(&self) -> Vec<KeyId> {
-        self.state.operations().policies().waiting().map(|(key, _)| key).collect()
+        self.state.operations().policies().pending_signatures().map(|(key, _)| key).collect()
     }
 
     /// Changes the policies to `wanted`, with requests from operators of both owners.
     pub(super) fn change_policies(&mut self, counter: u64, wanted: &[Policy]) -> AppliedChanges {
         let request = change(&self.state, wanted);
-        assert_eq!(refused(&self.submit_request(ANA, counter, request.clone())), None);
+        assert_eq!(operator_refusal(&self.submit_request(ANA, counter, request.clone())), None);
         let applied = self.submit_request(BEA, counter, request);
-        assert_eq!(refused(&applied), None);
+        assert_eq!(operator_refusal(&applied), None);
         applied
     }
 }
@@ -88,24 +88,24 @@ fn rules_2_refuse_the_inactivity_condition_without_consuming_a_counter() {
     let mut wanted = genesis().policies;
     wanted[1].condition = Condition::Inactivity { after_milli_intervals: 3_000 };
     wanted[1].indicator.statistic = Statistic::Increase;
-    let mut replicas = FoldHarness::with(4, Genesis { rules: Rules::Two, ..genesis() });
+    let mut replicas = FoldHarness::with_genesis(4, Genesis { rules: Rules::Two, ..genesis() });
     let before = replicas.state.operations().clone();
     let request = change(&replicas.state, &wanted);
     assert!(matches!(
-        refused(&replicas.submit_request(ANA, 1, request)),
+        operator_refusal(&replicas.submit_request(ANA, 1, request)),
         Some(OperatorRefusal::NotVerified(_))
     ));
     assert_eq!(*replicas.state.operations(), before, "the previous release cannot decode the request");
 
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     replicas.change_policies(1, &wanted);
     assert_eq!(replicas.policies(), wanted);
 }
 
-/// FOLD-O13.
+/// Checks rule FOLD-O13.
 #[test]
 fn a_change_must_be_based_on_the_current_policies_and_produce_a_valid_genesis() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let in_force = policies_digest(replicas.policies());
     let twice = vec![other_policies()[0].clone(), other_policies()[0].clone()];
     let mut elsewhere = other_policies();
@@ -115,14 +115,14 @@ fn a_change_must_be_based_on_the_current_policies_and_produce_a_valid_genesis() 
     let mut unapproved = other_policies();
     unapproved[2].action.as_mut().expect("the policy has an action").controls.approvals =
         Approvals { needed: 3, within: Millis::from_secs(60), of_owner: OwnersApproval::Optional };
-    let two_of_one = PolicyList::between(&other_policies(), &other_policies());
+    let two_of_one = PolicyList::from_difference(&other_policies(), &other_policies());
     type Expected = fn(&OperatorRefusal) -> bool;
     let cases: [(&str, OperatorAction, Expected); 7] = [
         (
             "based on other policies",
             OperatorAction::ChangePolicies {
                 in_force: Digest::ZERO,
-                policies: PolicyList::between(&[], &other_policies()),
+                policies: PolicyList::from_difference(&[], &other_policies()),
                 targets: None,
                 sources: None,
                 times: None,
@@ -163,16 +163,16 @@ fn a_change_must_be_based_on_the_current_policies_and_produce_a_valid_genesis() 
         }),
     ];
     for ((what, request, expected), counter) in cases.into_iter().zip(1..) {
-        let why = refused(&replicas.submit_request(ANA, counter, request)).expect(what);
+        let why = operator_refusal(&replicas.submit_request(ANA, counter, request)).expect(what);
         assert!(expected(&why), "{what}: {why}");
         assert_eq!((replicas.signers().len(), replicas.policies()), (0, &genesis().policies[..]), "{what}");
     }
 }
 
-/// FOLD-O15.
+/// Checks rule FOLD-O15.
 #[test]
-fn policies_are_in_force_once_operators_of_enough_owners_want_the_same_ones() {
-    let mut replicas = FoldHarness::started(4);
+fn policies_take_effect_once_operators_of_enough_owners_sign_the_same_ones() {
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let (wanted, before) = (other_policies(), genesis().policies);
     let swapped: Vec<Policy> = wanted.iter().rev().cloned().collect();
     let request = |replicas: &FoldHarness| change(&replicas.state, &wanted);
@@ -191,15 +191,15 @@ fn policies_are_in_force_once_operators_of_enough_owners_want_the_same_ones() {
     assert_eq!((&reported.before, &reported.after), (&before, &wanted));
     assert_eq!(reported.signed_by.keys().collect::<Vec<_>>(), ["ana", "bea", "bob"]);
     assert_eq!((replicas.signers().len(), replicas.policies()), (0, &wanted[..]));
-    let adopted = replicas.state.operations().policies().adopted().expect("the policies were changed");
+    let adopted = replicas.state.operations().policies().adoption().expect("the policies were changed");
     assert_eq!((adopted.at, adopted.requests.len()), (replicas.state.now(), 3));
     assert_eq!(
-        refused(&replicas.submit_request(BEA, 2, request(&replicas))),
+        operator_refusal(&replicas.submit_request(BEA, 2, request(&replicas))),
         Some(OperatorRefusal::NothingChanges)
     );
 }
 
-/// FOLD-O15.
+/// Checks rule FOLD-O15.
 #[test]
 fn changing_a_policy_needs_at_least_as_many_owners_as_approving_its_plans() {
     let (operators, mut policies) = (operators(), genesis().policies);
@@ -208,15 +208,15 @@ fn changing_a_policy_needs_at_least_as_many_owners_as_approving_its_plans() {
     assert_eq!(owners_needed(&operators, &policies), 3);
 }
 
-/// FOLD-O14 and FOLD-O16.
+/// Checks rules FOLD-O14 and FOLD-O16.
 #[test]
 fn a_signature_stops_counting_when_it_expires_is_withdrawn_or_is_replaced() {
     let wanted = other_policies();
     let fewer = &genesis().policies[..1];
-    type Between = fn(&mut FoldHarness, OperatorAction);
-    let cases: [(&str, Between, bool); 5] = [
+    type StepBetweenSignatures = fn(&mut FoldHarness, OperatorAction);
+    let cases: [(&str, StepBetweenSignatures, bool); 5] = [
         ("nothing between", |_, _| {}, true),
-        ("the signature expires", |replicas, _| drop(replicas.all_tick(START_SECS + 61)), false),
+        ("the signature expires", |replicas, _| drop(replicas.tick_all_replicas(START_SECS + 61)), false),
         (
             "the signature is withdrawn",
             |replicas, _| drop(replicas.submit_request(ANA, 2, OperatorAction::WithdrawPolicies {})),
@@ -230,14 +230,15 @@ fn a_signature_stops_counting_when_it_expires_is_withdrawn_or_is_replaced() {
         (
             "another operator withdraws nothing",
             |replicas, _| {
-                let refusal = refused(&replicas.submit_request(BOB, 2, OperatorAction::WithdrawPolicies {}));
+                let refusal =
+                    operator_refusal(&replicas.submit_request(BOB, 2, OperatorAction::WithdrawPolicies {}));
                 assert_eq!(refusal, Some(OperatorRefusal::NothingSigned));
             },
             true,
         ),
     ];
     for (what, between, counts) in cases {
-        let mut replicas = FoldHarness::started(4);
+        let mut replicas = FoldHarness::with_agreed_time(4);
         let (request, other) = (change(&replicas.state, &wanted), change(&replicas.state, fewer));
         replicas.submit_with_expiry(ANA, 1, START_SECS + 60, request.clone());
         between(&mut replicas, other);
@@ -245,29 +246,29 @@ fn a_signature_stops_counting_when_it_expires_is_withdrawn_or_is_replaced() {
     }
 }
 
-/// FOLD-O14.
+/// Checks rule FOLD-O14.
 #[test]
 fn a_pending_signature_is_dropped_when_the_policies_change() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let late = change(&replicas.state, &genesis().policies[..1]);
     replicas.submit_request(BOB, 1, late.clone());
     replicas.change_policies(1, &other_policies());
     assert_eq!(replicas.signers(), []);
-    let why =
-        refused(&replicas.submit_request(ANA, 2, late)).expect("the request is based on the old policies");
+    let why = operator_refusal(&replicas.submit_request(ANA, 2, late))
+        .expect("the request is based on the old policies");
     assert!(matches!(why, OperatorRefusal::OtherPolicies { .. }), "{why}");
 }
 
-/// FOLD-F1.
+/// Checks rule FOLD-F1.
 #[test]
 fn readings_are_preserved_for_an_unchanged_indicator_and_start_empty_for_a_new_one() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let seen = summary(&[("queue", 60), ("heartbeat", 1), ("idle", 5)]);
     let nothing = summary(&[]);
-    replicas.full_window(100, &seen);
-    replicas.full_window(101, &seen);
+    replicas.close_window_with_all_reports(100, &seen);
+    replicas.close_window_with_all_reports(101, &seen);
     replicas.change_policies(1, &other_policies());
-    let closed = replicas.full_window(102, &nothing);
+    let closed = replicas.close_window_with_all_reports(102, &nothing);
     let [heartbeat, idle, queue] = closed.readings[..] else { panic!("three policies: {closed:?}") };
     assert!(matches!(heartbeat, IndicatorReading::Held { .. }), "{heartbeat:?}");
     assert_eq!(
@@ -278,13 +279,13 @@ fn readings_are_preserved_for_an_unchanged_indicator_and_start_empty_for_a_new_o
     assert!(matches!(queue, IndicatorReading::Held { .. }), "{queue:?}");
 }
 
-/// FOLD-P1, FOLD-F3 and FOLD-F4.
+/// Checks rules FOLD-P1, FOLD-F3 and FOLD-F4.
 #[test]
 fn plans_of_a_removed_policy_are_refused_or_become_inconclusive() {
-    let mut replicas = FoldHarness::started(4);
-    replicas.full_window(100, &summary(&[("queue", 200)]));
+    let mut replicas = FoldHarness::with_agreed_time(4);
+    replicas.close_window_with_all_reports(100, &summary(&[("queue", 200)]));
     let first = plan(&replicas.state, 1, Digest::ZERO, 1012);
-    replicas.log(&first);
+    replicas.log_plan(&first);
     replicas.submit_receipt(&receipt(&first, 1));
     let next = Plan { prev: digest(&first), seq: CycleNumber::new(2), ..first.clone() };
     // The policy only moves to another index, so its plan still awaits evaluation.
@@ -293,13 +294,13 @@ fn plans_of_a_removed_policy_are_refused_or_become_inconclusive() {
         matches!(applied.changes[..], [_, FoldChange::PoliciesChanged(_), FoldChange::HeadDerived(_)]),
         "{applied:?}"
     );
-    let closed = replicas.full_window(101, &summary(&[("queue", 200)]));
+    let closed = replicas.close_window_with_all_reports(101, &summary(&[("queue", 200)]));
     let pool = |replicas: &FoldHarness, closed: &MergedWindow| {
         replicas.state.snapshot(closed).targets[&target_id("pool")].clone()
     };
     assert_eq!(pool(&replicas, &closed).judging.map(|judging| judging.policy), Some("backlog".to_owned()));
-    replicas.full_window(102, &summary(&[("queue", 200)]));
-    let closed = replicas.full_window(103, &summary(&[("queue", 200)]));
+    replicas.close_window_with_all_reports(102, &summary(&[("queue", 200)]));
+    let closed = replicas.close_window_with_all_reports(103, &summary(&[("queue", 200)]));
     let known = pool(&replicas, &closed);
     assert_eq!(
         known.records["backlog"],
@@ -312,7 +313,7 @@ fn plans_of_a_removed_policy_are_refused_or_become_inconclusive() {
         verify: PlanVerification { by: at(1100), ..next.verify.clone() },
         ..next
     };
-    assert_eq!(plan_refusal(&replicas.log(&second)), None);
+    assert_eq!(plan_refusal(&replicas.log_plan(&second)), None);
     let mut wanted = other_policies();
     wanted[2].action.as_mut().expect("the policy has an action").cooldown = Millis::from_secs(61);
     let applied = replicas.change_policies(2, &wanted);
@@ -320,19 +321,19 @@ fn plans_of_a_removed_policy_are_refused_or_become_inconclusive() {
         matches!(change, FoldChange::EffectSettled { seq, effect: PlanEffect::Inconclusive, .. } if *seq == second.seq)
     });
     assert!(settled, "FOLD-F3: {:?}", applied.changes);
-    let closed = replicas.full_window(104, &summary(&[("queue", 200)]));
+    let closed = replicas.close_window_with_all_reports(104, &summary(&[("queue", 200)]));
     let known = pool(&replicas, &closed);
     assert_eq!((known.records.len(), known.failed, known.judging), (0, None, None), "FOLD-F4");
     assert_eq!(known.recent_plans.len(), 2, "the old policy's plans still count towards the limits");
     let third = Plan { prev: digest(&second), seq: CycleNumber::new(5), issued_at: at(1052), ..second };
-    assert_eq!(plan_refusal(&replicas.log(&third)), Some(&PlanRefusal::UnknownPolicy), "FOLD-P1");
+    assert_eq!(plan_refusal(&replicas.log_plan(&third)), Some(&PlanRefusal::UnknownPolicy), "FOLD-P1");
 }
 
 #[test]
 fn stops_and_key_bindings_survive_a_policy_change() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     replicas.submit_request(BEA, 1, stop(&["pool"]));
-    replicas.submit_request(ANA, 1, bind("pool", &agent_number(1)));
+    replicas.submit_request(ANA, 1, bind("pool", &numbered_agent_key(1)));
     replicas.change_policies(2, &other_policies());
     let permit = replicas.state.operations().target(1).expect("the pool");
     assert!(permit.is_stopped() && permit.agents().count() == 2);

@@ -1,7 +1,7 @@
 //! Properties of the fold over generated logs.
 
 use super::{
-    operators::{agent_number, bind, resume, revoke, stop, unbind},
+    operators::{bind, numbered_agent_key, resume, revoke, stop, unbind},
     *,
 };
 use crate::fold::TargetControls;
@@ -46,7 +46,7 @@ fn windows_closed_by(replicas: &mut FoldHarness, log: &[GeneratedReport]) -> Vec
     let mut closed = Vec::new();
     for reported in log {
         let applied = replicas.apply(reported.command(replicas));
-        closed.extend(applied.closed().cloned());
+        closed.extend(applied.closed_windows().cloned());
     }
     closed
 }
@@ -63,7 +63,7 @@ proptest! {
                 (Just(n), Just(log), shuffled)
             })
     ) {
-        let (mut first, mut second) = (FoldHarness::started(n), FoldHarness::started(n));
+        let (mut first, mut second) = (FoldHarness::with_agreed_time(n), FoldHarness::with_agreed_time(n));
         let expected = windows_closed_by(&mut first, &log.concat());
         prop_assert_eq!(expected.len(), 3);
         let got = windows_closed_by(&mut second, &shuffled.concat());
@@ -75,7 +75,7 @@ proptest! {
     fn a_closed_windows_series_depend_only_on_its_reporters(
         log in reports(4, 4).prop_flat_map(|log| Just(log.concat()).prop_shuffle())
     ) {
-        let mut replicas = FoldHarness::started(4);
+        let mut replicas = FoldHarness::with_agreed_time(4);
         let size = replicas.state.committee().size();
         for closed in windows_closed_by(&mut replicas, &log) {
             let counted: Vec<WindowSummary> = log
@@ -94,7 +94,7 @@ proptest! {
         log in reports(5, 6).prop_flat_map(|log| Just(log.concat()).prop_shuffle()),
         kept in 0_usize..30,
     ) {
-        let (mut first, mut second) = (FoldHarness::started(5), FoldHarness::started(5));
+        let (mut first, mut second) = (FoldHarness::with_agreed_time(5), FoldHarness::with_agreed_time(5));
         let log = &log[..kept];
         let closed = windows_closed_by(&mut first, log);
         prop_assert_eq!(&closed, &windows_closed_by(&mut second, log));
@@ -106,26 +106,26 @@ proptest! {
     fn operator_requests_are_deterministic_and_no_plan_is_logged_for_a_stopped_target(
         log in proptest::collection::vec((0..8_u8, 0..3_usize, 1..60_u64), 1..40),
     ) {
-        let (mut first, mut second) = (FoldHarness::started(4), FoldHarness::started(4));
+        let (mut first, mut second) = (FoldHarness::with_agreed_time(4), FoldHarness::with_agreed_time(4));
         let mut newest = Digest::ZERO;
         for (what, operator, counter) in log {
             let stopped = first.state.operations().target(1).is_some_and(TargetControls::is_stopped);
-            let lifted = first.state.operations().target(1).map_or(CycleNumber::ZERO, TargetControls::lifted);
+            let lifted = first.state.operations().target(1).map_or(CycleNumber::ZERO, TargetControls::resumed_in_cycle);
             let next = plan(&first.state, first.state.cycle().number(), newest, 1000);
             let applied: Vec<AppliedChanges> = [&mut first, &mut second].into_iter().map(|replicas| match what {
                 0 => replicas.submit_request(operator, counter, stop(&["pool"])),
                 1 => replicas.submit_request(operator, counter, revoke(&["dag", "pool"])),
                 2 => replicas.submit_request(operator, counter, resume(&["pool"])),
-                3 => replicas.submit_request(operator, counter, bind("pool", &agent_number(counter))),
-                4 => replicas.submit_request(operator, counter, unbind("pool", &agent_number(counter))),
-                5 => replicas.log(&next),
+                3 => replicas.submit_request(operator, counter, bind("pool", &numbered_agent_key(counter))),
+                4 => replicas.submit_request(operator, counter, unbind("pool", &numbered_agent_key(counter))),
+                5 => replicas.log_plan(&next),
                 6 => {
-                    let envelope = signed_receipt(&receipt(&next, counter), &agent_number(counter));
+                    let envelope = signed_receipt(&receipt(&next, counter), &numbered_agent_key(counter));
                     replicas.apply(ControlCommand::Receipt { envelope })
                 }
                 _ => {
                     let window = 100 + replicas.state.cycle().number();
-                    replicas.full_window(window, &summary(&[("queue", 1)]));
+                    replicas.close_window_with_all_reports(window, &summary(&[("queue", 1)]));
                     AppliedChanges::default()
                 }
             }).collect();
@@ -148,9 +148,9 @@ proptest! {
         head in proptest::collection::vec(any::<u8>(), 0..200),
         body in proptest::collection::vec(any::<u8>(), 0..200),
     ) {
-        let mut replicas = FoldHarness::started(1);
+        let mut replicas = FoldHarness::with_agreed_time(1);
         let root = replicas.state.root();
-        let applied = replicas.state.apply(&head, &SharedBody::of(&body));
+        let applied = replicas.state.apply(&head, &SharedBody::new(&body));
         prop_assert_eq!(applied.changes.len(), 1);
         prop_assert_eq!(replicas.state.root(), root);
     }
@@ -159,7 +159,7 @@ proptest! {
     fn a_flipped_bit_in_a_command_never_panics_and_closes_nothing(
         index in any::<proptest::sample::Index>(), bit in 0..8_u32, which in 0..3_usize,
     ) {
-        let mut replicas = FoldHarness::started(1);
+        let mut replicas = FoldHarness::with_agreed_time(1);
         let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
         let seen = summary(&[("queue", 3)]);
         let command = match which {
@@ -174,7 +174,7 @@ proptest! {
             Some(index) => &mut encoded.body[index],
         };
         *byte ^= 1 << bit;
-        let applied = replicas.state.apply(&encoded.head, &SharedBody::of(&encoded.body));
+        let applied = replicas.state.apply(&encoded.head, &SharedBody::new(&encoded.body));
         prop_assert!(applied.newest_closed().is_none());
         prop_assert!(!applied.changes.iter().any(|change| matches!(change, FoldChange::PlanLogged(_))));
     }

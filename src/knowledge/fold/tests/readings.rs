@@ -7,10 +7,10 @@ use super::*;
 /// Returns the readings of the second policy's indicator for the windows from 100 on. A `None` in `samples`
 /// is a window without samples.
 fn heartbeat_readings(samples: &[Option<i64>]) -> Vec<IndicatorReading> {
-    let mut replicas = FoldHarness::started(1);
+    let mut replicas = FoldHarness::with_agreed_time(1);
     let windows = samples.iter().enumerate().map(|(offset, sample)| {
         let seen = sample.map_or_else(WindowSummary::default, |value| summary(&[("heartbeat", value)]));
-        replicas.full_window(100 + offset as u64, &seen).readings[1]
+        replicas.close_window_with_all_reports(100 + offset as u64, &seen).readings[1]
     });
     windows.collect()
 }
@@ -30,9 +30,9 @@ fn format_reading(offset: usize, reading: &IndicatorReading) -> String {
     }
 }
 
-/// FOLD-R2 and FOLD-R3.
+/// Checks rules FOLD-R2 and FOLD-R3.
 #[test]
-fn values_hold_for_one_and_a_half_learned_intervals() {
+fn values_are_carried_forward_for_one_and_a_half_learned_intervals() {
     let every = |windows: usize, count: usize| {
         (0..count * windows).map(|offset| (offset % windows == 0).then_some(1)).collect::<Vec<_>>()
     };
@@ -76,7 +76,7 @@ fn values_hold_for_one_and_a_half_learned_intervals() {
     }
 }
 
-/// FOLD-R3.
+/// Checks rule FOLD-R3.
 #[test]
 fn only_the_newest_eight_intervals_count() {
     let slow: Vec<Option<i64>> = (0..48).map(|offset| (offset % 6 == 0).then_some(1)).collect();
@@ -86,32 +86,32 @@ fn only_the_newest_eight_intervals_count() {
     assert!(matches!(readings[57], IndicatorReading::NoSamples { learned_interval_ms: 10_000, .. }));
 }
 
-/// FOLD-R4.
+/// Checks rule FOLD-R4.
 #[test]
 fn unconfirmed_windows_and_gaps_do_not_affect_the_learned_interval() {
     let beat = summary(&[("heartbeat", 1)]);
     // n = 5, so the quorum is 4. Three reports are enough for a value, although the window is unconfirmed.
-    let mut replicas = FoldHarness::started(5);
-    replicas.full_window(100, &beat);
+    let mut replicas = FoldHarness::with_agreed_time(5);
+    replicas.close_window_with_all_reports(100, &beat);
     for replica in 0..3 {
         replicas.report(replica, 101, 1022, &beat);
     }
-    let unconfirmed = replicas.all_tick(1050);
+    let unconfirmed = replicas.tick_all_replicas(1050);
     let window = unconfirmed.iter().find_map(AppliedChanges::newest_closed).expect("the deadline closes it");
     assert_eq!(window.finality, Finality::Unconfirmed);
     assert!(
         matches!(window.readings[1], IndicatorReading::Fresh(_)),
         "an unconfirmed window still has a reading"
     );
-    replicas.full_window(105, &beat);
-    let after = replicas.full_window(106, &summary(&[]));
+    replicas.close_window_with_all_reports(105, &beat);
+    let after = replicas.close_window_with_all_reports(106, &summary(&[]));
     let since = Some(at(1060));
     assert_eq!(after.readings[1], IndicatorReading::NoSamples { since, learned_interval_ms: 0 });
 
-    let mut replicas = FoldHarness::started(1);
-    replicas.full_window(100, &beat);
-    replicas.full_window(104, &beat);
-    let after = replicas.full_window(105, &summary(&[]));
+    let mut replicas = FoldHarness::with_agreed_time(1);
+    replicas.close_window_with_all_reports(100, &beat);
+    replicas.close_window_with_all_reports(104, &beat);
+    let after = replicas.close_window_with_all_reports(105, &summary(&[]));
     let since = Some(at(1050));
     assert_eq!(
         after.readings[1],
@@ -120,28 +120,28 @@ fn unconfirmed_windows_and_gaps_do_not_affect_the_learned_interval() {
     );
 }
 
-/// FOLD-R5.
+/// Checks rule FOLD-R5.
 #[test]
 fn windows_without_reports_do_not_count_as_silence() {
     let (beat, none) = (summary(&[("heartbeat", 1)]), summary(&[]));
     let since = |replicas: &mut FoldHarness, window| {
         let IndicatorReading::NoSamples { since, learned_interval_ms: 60_000 } =
-            replicas.full_window(window, &none).readings[1]
+            replicas.close_window_with_all_reports(window, &none).readings[1]
         else {
             panic!("expected no samples and a learned interval of 60 s")
         };
         since
     };
     let begun = || {
-        let mut replicas = FoldHarness::started(4);
+        let mut replicas = FoldHarness::with_agreed_time(4);
         for window in 100..113 {
-            replicas.full_window(window, if window % 6 == 4 { &beat } else { &none });
+            replicas.close_window_with_all_reports(window, if window % 6 == 4 { &beat } else { &none });
         }
         replicas
     };
     let mut watched = begun();
     for window in 113..132 {
-        watched.full_window(window, &none);
+        watched.close_window_with_all_reports(window, &none);
     }
     assert_eq!(since(&mut watched, 132), Some(at(1130)));
     let mut away = begun();
@@ -149,13 +149,13 @@ fn windows_without_reports_do_not_count_as_silence() {
     assert_eq!(since(&mut away, 133), Some(at(1320)));
 }
 
-/// FOLD-R1.
+/// Checks rule FOLD-R1.
 #[test]
 fn too_few_reports_give_unknown_readings() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     replicas.report(0, 100, 1012, &summary(&[("queue", 1)]));
     replicas.report(1, 100, 1012, &summary(&[("queue", 1)]));
-    let applied = replicas.all_tick(1050);
+    let applied = replicas.tick_all_replicas(1050);
     let window = applied.iter().find_map(AppliedChanges::newest_closed).expect("the deadline closes it");
     assert_eq!(window.readings, [IndicatorReading::Unknown, IndicatorReading::Unknown]);
     assert!(window.series.is_empty());

@@ -6,7 +6,7 @@ mod outline;
 mod transcript;
 
 use super::{
-    operators::{agent_number, bind, resume, revoke, stop, unbind},
+    operators::{bind, numbered_agent_key, resume, revoke, stop, unbind},
     policies::change,
     *,
 };
@@ -82,12 +82,12 @@ impl FoldHarness {
             }
             HistoryStep::Tick { replica, seconds } => self.tick(*replica, now + seconds),
             HistoryStep::Plan { ago } => {
-                let newest = self.newest();
+                let newest = self.first_targets_newest_plan();
                 let seq = self.state.cycle().number().saturating_sub(*ago);
                 let next = plan(&self.state, seq, newest.map_or(Digest::ZERO, |newest| digest(&newest)), now);
-                self.log(&next)
+                self.log_plan(&next)
             }
-            HistoryStep::Receipt { counter } => match self.newest() {
+            HistoryStep::Receipt { counter } => match self.first_targets_newest_plan() {
                 Some(newest) => self.submit_receipt(&receipt(&newest, *counter)),
                 None => AppliedChanges::default(),
             },
@@ -96,8 +96,8 @@ impl FoldHarness {
                     0 => stop(&["pool"]),
                     1 => revoke(&["dag", "pool"]),
                     2 => resume(&["pool"]),
-                    3 => bind("pool", &agent_number(*counter)),
-                    4 => unbind("pool", &agent_number(*counter)),
+                    3 => bind("pool", &numbered_agent_key(*counter)),
+                    4 => unbind("pool", &numbered_agent_key(*counter)),
                     5 => OperatorAction::WithdrawPolicies {},
                     // There are only two policy lists, so that two operators often request the same one.
                     _ => change(&self.state, &genesis().policies[..=usize::from(*what == 6)]),
@@ -115,12 +115,12 @@ impl FoldHarness {
         }
     }
 
-    fn newest(&self) -> Option<Plan> {
+    fn first_targets_newest_plan(&self) -> Option<Plan> {
         self.state.newest_plans().next().map(|newest| newest.document().clone())
     }
 
     /// Returns a harness with the same keys and a state that was encoded and restored.
-    fn restored(&self) -> Self {
+    fn clone_via_encoding(&self) -> Self {
         let state = restore(&encode_state(&self.state)).expect("the encoded state is valid");
         Self { keys: self.keys.clone(), state }
     }
@@ -131,24 +131,24 @@ fn encode_state(state: &ReplicatedState) -> Vec<u8> {
 }
 
 fn restore(mut bytes: &[u8]) -> Result<ReplicatedState, RestoreError> {
-    let state = FoldHarness::new(4).state.restored(&mut bytes)?;
+    let state = FoldHarness::new(4).state.decode_state(&mut bytes)?;
     assert!(bytes.is_empty(), "restoring consumes all bytes");
     Ok(state)
 }
 
 /// Returns a harness whose state has data in every part.
-fn populated() -> FoldHarness {
+fn populated_harness() -> FoldHarness {
     populated_with_rules(Rules::NEWEST)
 }
 
 fn populated_with_rules(rules: Rules) -> FoldHarness {
-    let mut replicas = FoldHarness::with(4, Genesis { rules, ..genesis() });
-    replicas.all_tick(START_SECS);
+    let mut replicas = FoldHarness::with_genesis(4, Genesis { rules, ..genesis() });
+    replicas.tick_all_replicas(START_SECS);
     for window in 100..104 {
-        replicas.full_window(window, &summary(&[("queue", 200), ("heartbeat", 1)]));
+        replicas.close_window_with_all_reports(window, &summary(&[("queue", 200), ("heartbeat", 1)]));
     }
     let logged = plan(&replicas.state, 4, Digest::ZERO, 1042);
-    replicas.log(&logged);
+    replicas.log_plan(&logged);
     replicas.submit_receipt(&receipt(&logged, 3));
     replicas.submit_request(0, 5, stop(&["dag"]));
     replicas.change_policies(6, &genesis().policies[..1]);
@@ -167,18 +167,18 @@ proptest! {
     fn a_restored_state_handles_later_commands_like_the_original(
         before in steps(40), after in steps(40),
     ) {
-        let mut first = FoldHarness::started(4);
+        let mut first = FoldHarness::with_agreed_time(4);
         for step in &before {
             first.step(step);
         }
-        let mut second = first.restored();
+        let mut second = first.clone_via_encoding();
         prop_assert_eq!(first.state.root(), second.state.root());
         for step in &after {
             prop_assert_eq!(first.step(step), second.step(step), "{:?}", step);
             prop_assert_eq!(first.state.root(), second.state.root());
             for replica in 0..4 {
                 let clock = first.state.now().unwrap_or_default().plus(WINDOW);
-                let wants = |replicas: &FoldHarness| replicas.state.wants_tick(replica_index(replica), UnixMillis::ZERO, clock);
+                let wants = |replicas: &FoldHarness| replicas.state.should_submit_tick(replica_index(replica), UnixMillis::ZERO, clock);
                 prop_assert_eq!(wants(&first), wants(&second));
             }
         }
@@ -189,7 +189,7 @@ proptest! {
     fn corrupted_bytes_are_refused_or_are_the_canonical_encoding_of_a_state(
         index in any::<proptest::sample::Index>(), byte in any::<u8>(),
     ) {
-        let mut bytes = encode_state(&populated().state);
+        let mut bytes = encode_state(&populated_harness().state);
         let index = index.index(bytes.len());
         bytes[index] = byte;
         if let Ok(state) = restore(&bytes) {
@@ -200,11 +200,11 @@ proptest! {
 
 #[test]
 fn a_fully_populated_state_round_trips() {
-    let replicas = populated();
-    let again = replicas.restored();
+    let replicas = populated_harness();
+    let again = replicas.clone_via_encoding();
     assert_eq!(encode_state(&again.state), encode_state(&replicas.state));
-    assert_eq!(again.newest(), replicas.newest());
-    assert!(again.newest().is_some(), "the plan that is served to agents is restored");
+    assert_eq!(again.first_targets_newest_plan(), replicas.first_targets_newest_plan());
+    assert!(again.first_targets_newest_plan().is_some(), "the plan that is served to agents is restored");
     assert_eq!(again.state.newest_closed(), Some(WindowIndex::new(103)));
     assert_eq!(again.state.evidence(), replicas.state.evidence());
     assert_eq!(again.state.evidence().iter().count(), 2);
@@ -229,7 +229,7 @@ fn each_state_format_has_a_distinct_version() {
 fn state_version_and_digest(rules: Rules) -> (u32, String) {
     const HEADER_BYTES: usize = 4 + 32 + 8 + 32 + 32;
     let mut replicas = populated_with_rules(rules);
-    replicas.submit_request(0, 7, bind("pool", &agent_number(1)));
+    replicas.submit_request(0, 7, bind("pool", &numbered_agent_key(1)));
     let statement = |queue| {
         let seen = summary(&[("queue", queue)]);
         let signed = replicas.signed_report(header(3, 105, 1062, &seen), &seen);
@@ -251,7 +251,7 @@ fn state_version_and_digest(rules: Rules) -> (u32, String) {
 
 #[test]
 fn a_truncated_state_is_refused() {
-    let bytes = encode_state(&populated().state);
+    let bytes = encode_state(&populated_harness().state);
     for end in (0..bytes.len()).step_by(7).chain([bytes.len() - 1]) {
         let refused = restore(&bytes[..end]);
         assert!(matches!(refused, Err(RestoreError::Malformed(_))), "{end}: {refused:?}");
@@ -260,11 +260,11 @@ fn a_truncated_state_is_refused() {
 
 #[test]
 fn a_state_of_another_genesis_or_committee_is_refused() {
-    let written = encode_state(&populated().state);
+    let written = encode_state(&populated_harness().state);
     let mut other_genesis = genesis();
     other_genesis.parameters.series_limit += 1;
-    for other in [FoldHarness::with(4, other_genesis), FoldHarness::new(5)] {
-        let refused = other.state.restored(&mut &*written);
+    for other in [FoldHarness::with_genesis(4, other_genesis), FoldHarness::new(5)] {
+        let refused = other.state.decode_state(&mut &*written);
         assert!(matches!(refused, Err(RestoreError::Foreign)), "{refused:?}");
     }
 }

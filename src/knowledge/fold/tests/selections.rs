@@ -33,13 +33,15 @@ fn close_with_selections(replicas: &mut FoldHarness, window: u64, selections: [D
 
 #[test]
 fn a_new_policy_does_not_treat_older_reports_as_silence() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let old = replicas.state.selection().digest();
     replicas.change_policies(1, &policies_with("idle"));
     let new = replicas.state.selection().digest();
     let bytes = borsh::to_vec(&replicas.state).expect("in memory");
-    replicas.state =
-        FoldHarness::new(4).state.restored(&mut bytes.as_slice()).expect("the state belongs to this cluster");
+    replicas.state = FoldHarness::new(4)
+        .state
+        .decode_state(&mut bytes.as_slice())
+        .expect("the state belongs to this cluster");
     let rows = [([old; 4], false), ([old, old, old, new], false), ([old, new, new, new], true)];
     for ((selections, is_known), window) in rows.into_iter().zip(100..) {
         let closed = close_with_selections(&mut replicas, window, selections);
@@ -54,7 +56,7 @@ fn a_new_policy_does_not_treat_older_reports_as_silence() {
 
 #[test]
 fn a_report_counts_while_its_selection_is_one_of_the_last_eight() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let first = replicas.state.selection().digest();
     for change in 1..=8 {
         replicas.change_policies(change, &policies_with(&format!("series-{change}")));
@@ -78,7 +80,7 @@ fn a_conservation_check_waits_for_reports_that_have_all_its_terms() {
             Indicator { selector: of("in"), statistic: Statistic::Increase, combine: SeriesAggregation::Sum };
         [Policy { indicator, condition, action: None, ..genesis().policies[0].clone() }]
     };
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     replicas.change_policies(1, &checked("queue"));
     let old = replicas.state.selection().digest();
     assert_ne!(close_with_selections(&mut replicas, 100, [old; 4]).readings, [IndicatorReading::Unknown]);
@@ -88,7 +90,7 @@ fn a_conservation_check_waits_for_reports_that_have_all_its_terms() {
 
 #[test]
 fn rules_1_reject_a_report_with_a_selection() {
-    let mut replicas = FoldHarness::with(4, Genesis { rules: Rules::One, ..genesis() });
+    let mut replicas = FoldHarness::with_genesis(4, Genesis { rules: Rules::One, ..genesis() });
     let (seen, selection) = (summary(&[]), Some(replicas.state.selection().digest()));
     let header = ReportHeader { selection, ..header(0, 100, 1012, &seen) };
     assert_eq!(replicas.apply(replicas.signed_report(header, &seen)).changes, [FoldChange::Malformed]);

@@ -38,7 +38,7 @@ impl FoldHarness {
 
 #[test]
 fn endless_new_names_do_not_grow_the_state_or_restart_head_numbers() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let (mut sizes, mut numbers) = (Vec::new(), BTreeMap::new());
     let count = SHARD_TARGETS / 2 + 1;
     for round in 0..6 {
@@ -52,13 +52,14 @@ fn endless_new_names_do_not_grow_the_state_or_restart_head_numbers() {
     assert_eq!((replicas.state.genesis().targets.len(), numbers.len()), (1 + 2 * count, 2));
     assert_eq!(sizes[2..4], sizes[4..]);
     let bytes = borsh::to_vec(&replicas.state).expect("in memory");
-    let restored = FoldHarness::new(4).state.restored(&mut &bytes[..]).expect("the encoded state is valid");
+    let restored =
+        FoldHarness::new(4).state.decode_state(&mut &bytes[..]).expect("the encoded state is valid");
     assert_eq!(restored.root(), replicas.state.root());
 }
 
 #[test]
 fn rules_2_never_reuse_a_slot() {
-    let mut replicas = FoldHarness::with(4, Genesis { rules: Rules::Two, ..genesis() });
+    let mut replicas = FoldHarness::with_genesis(4, Genesis { rules: Rules::Two, ..genesis() });
     ["a", "b", "c"].into_iter().for_each(|name| replicas.set_pools(&[name]));
     assert_eq!(replicas.state.genesis().targets.len(), 5);
 }
@@ -72,10 +73,10 @@ fn no_plan_or_receipt_of_a_removed_target_counts_after_it_returns() {
         (&[&["a"], &["b"], &["pool"]], 2, 0),
     ];
     for (changes, slot, counter) in rows {
-        let mut replicas = FoldHarness::started(4);
-        replicas.cycles_until(1);
+        let mut replicas = FoldHarness::with_agreed_time(4);
+        replicas.run_until_cycle(1);
         let old = plan(&replicas.state, 1, Digest::ZERO, 1012);
-        assert_eq!(plan_refusal(&replicas.log(&old)), None);
+        assert_eq!(plan_refusal(&replicas.log_plan(&old)), None);
         replicas.submit_receipt(&receipt(&old, 5));
         changes.iter().for_each(|names| replicas.set_pools(names));
 
@@ -83,10 +84,10 @@ fn no_plan_or_receipt_of_a_removed_target_counts_after_it_returns() {
         assert_eq!(replicas.state.newest_plans().count(), 0);
         let permit = replicas.state.operations().target(slot).expect("the target exists");
         assert_eq!((permit.mode(), permit.receipt_counter(agent().public().id())), (Mode::Act, counter));
-        assert_eq!(plan_refusal(&replicas.log(&old)), Some(&PlanRefusal::BeforeResume));
+        assert_eq!(plan_refusal(&replicas.log_plan(&old)), Some(&PlanRefusal::BeforeResume));
 
         let new = plan(&replicas.state, 2, Digest::ZERO, 1012);
-        assert_eq!(plan_refusal(&replicas.log(&new)), None);
+        assert_eq!(plan_refusal(&replicas.log_plan(&new)), None);
         let mut is_logged = |receipt| {
             matches!(replicas.submit_receipt(&receipt).changes[0], FoldChange::ReceiptLogged { .. })
         };

@@ -1,7 +1,7 @@
 //! Tests for changing the limits of targets and for adding targets (rules FOLD-O17, FOLD-O18 and FOLD-F5).
 
 use super::{
-    operators::{BOB, refused},
+    operators::{BOB, operator_refusal},
     policies::change,
     *,
 };
@@ -25,7 +25,7 @@ pub(super) fn change_targets(state: &ReplicatedState, edit: impl FnOnce(&mut Vec
     let Genesis { targets: before, policies, .. } = state.genesis();
     let mut wanted = before.clone();
     edit(&mut wanted);
-    let changed = TargetChange::between(before, &wanted).expect("something differs");
+    let changed = TargetChange::from_difference(before, &wanted).expect("something differs");
     let mut request = change(state, policies);
     if let OperatorAction::ChangePolicies { targets: change, .. } = &mut request {
         *change = Some(changed);
@@ -37,7 +37,7 @@ fn with_max_slots(most: u32) -> impl Fn(&mut Vec<Target>) {
     move |targets| targets[1].kind = TargetKind::Pool { initial: 8, min: 1, max: most, max_step: 16 }
 }
 
-fn add(name: &'static str, owner: &'static str) -> impl Fn(&mut Vec<Target>) {
+fn add_target(name: &'static str, owner: &'static str) -> impl Fn(&mut Vec<Target>) {
     move |targets| {
         let kind = TargetKind::Switch { initially_paused: false };
         targets.push(Target { id: target_id(name), kind, owner: owner.to_owned(), ..targets[0].clone() });
@@ -49,12 +49,12 @@ fn max_slots(replicas: &FoldHarness) -> u32 {
     max
 }
 
-/// FOLD-O18.
+/// Checks rule FOLD-O18.
 #[test]
 fn an_owner_can_narrow_its_targets_limits_alone_but_widening_needs_more_owners() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let narrower = change_targets(&replicas.state, with_max_slots(32));
-    assert_eq!(refused(&replicas.submit_request(BEA, 1, narrower.clone())), None);
+    assert_eq!(operator_refusal(&replicas.submit_request(BEA, 1, narrower.clone())), None);
     assert_eq!(max_slots(&replicas), 64, "the pool does not belong to Bea's owner");
     let policies = &replicas.state.genesis().policies[1..];
     let fewer = change(&replicas.state, policies);
@@ -62,11 +62,11 @@ fn an_owner_can_narrow_its_targets_limits_alone_but_widening_needs_more_owners()
     replicas.submit_request(ANA, 1, narrower);
     assert_eq!(max_slots(&replicas), 32);
     assert!(
-        replicas.state.operations().policies().adopted().is_none(),
+        replicas.state.operations().policies().adoption().is_none(),
         "Ana's request did not change the policies"
     );
     assert_eq!(
-        replicas.state.operations().policies().waiting().count(),
+        replicas.state.operations().policies().pending_signatures().count(),
         1,
         "Ana's request does not drop Bea's pending signature"
     );
@@ -77,10 +77,10 @@ fn an_owner_can_narrow_its_targets_limits_alone_but_widening_needs_more_owners()
     assert_eq!(max_slots(&replicas), 99);
 }
 
-/// FOLD-O17.
+/// Checks rule FOLD-O17.
 #[test]
 fn a_signature_covers_exactly_the_change_that_was_signed() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let more_plans = |targets: &mut Vec<Target>| targets[0].plans_per_hour += 1;
     let both = |targets: &mut Vec<Target>| {
         more_plans(targets);
@@ -103,10 +103,10 @@ fn a_signature_covers_exactly_the_change_that_was_signed() {
     assert_eq!(replicas.state.genesis().targets[0].plans_per_hour, before + 1);
 }
 
-/// FOLD-O18.
+/// Checks rule FOLD-O18.
 #[test]
 fn other_owners_cannot_widen_a_targets_limits_without_its_owner() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let acting_for = |operator: &Operator| {
         let owner = if operator.name == "bob" { "owner-2" } else { &operator.owner };
         Operator { owner: owner.to_owned(), ..operator.clone() }
@@ -115,28 +115,28 @@ fn other_owners_cannot_widen_a_targets_limits_without_its_owner() {
     let operators = Operators::new(operators, &[], 2);
     let committee = replicas.state.committee().clone();
     replicas.state = ReplicatedState::new(genesis(), committee, operators).expect("the genesis is checked");
-    replicas.all_tick(START_SECS);
+    replicas.tick_all_replicas(START_SECS);
     let wider = change_targets(&replicas.state, with_max_slots(99));
     for other in [BEA, BOB] {
-        assert_eq!(refused(&replicas.submit_request(other, 1, wider.clone())), None);
+        assert_eq!(operator_refusal(&replicas.submit_request(other, 1, wider.clone())), None);
         assert_eq!(max_slots(&replicas), 64, "the pool's owner has not signed");
     }
     replicas.submit_request(ANA, 1, wider);
     assert_eq!(max_slots(&replicas), 99);
 }
 
-/// FOLD-F7.
+/// Checks rule FOLD-F7.
 #[test]
 fn a_removed_target_leaves_its_slot_empty_and_regains_it_when_added_again() {
-    let under_rules_2 = || FoldHarness::with(4, Genesis { rules: Rules::Two, ..genesis() });
+    let under_rules_2 = || FoldHarness::with_genesis(4, Genesis { rules: Rules::Two, ..genesis() });
     let mut replicas = under_rules_2();
-    replicas.all_tick(START_SECS);
-    let closed = replicas.full_window(100, &summary(&[("queue", 200)]));
+    replicas.tick_all_replicas(START_SECS);
+    let closed = replicas.close_window_with_all_reports(100, &summary(&[("queue", 200)]));
     let first = plan(&replicas.state, 1, Digest::ZERO, 1012);
-    assert_eq!(plan_refusal(&replicas.log(&first)), None);
+    assert_eq!(plan_refusal(&replicas.log_plan(&first)), None);
     let is_other = |target: &Target| target.id.as_str() != "pool";
     let without = change_targets(&replicas.state, |targets| targets.retain(is_other));
-    let why = refused(&replicas.submit_request(ANA, 1, without))
+    let why = operator_refusal(&replicas.submit_request(ANA, 1, without))
         .expect("a policy still acts on the target")
         .to_string();
     assert!(why.contains("there is no target pool"), "{why}");
@@ -145,18 +145,18 @@ fn a_removed_target_leaves_its_slot_empty_and_regains_it_when_added_again() {
     let remaining: Vec<Target> =
         replicas.state.genesis().targets.iter().filter(|target| is_other(target)).cloned().collect();
     if let OperatorAction::ChangePolicies { targets, .. } = &mut without {
-        *targets = TargetChange::between(&replicas.state.genesis().targets, &remaining);
+        *targets = TargetChange::from_difference(&replicas.state.genesis().targets, &remaining);
     }
     replicas.submit_request(BEA, 1, without.clone());
     replicas.submit_request(ANA, 2, without);
     assert!(!replicas.state.snapshot(&closed).targets.contains_key(&target_id("pool")));
-    let why = refused(&replicas.submit_request(ANA, 3, operators::stop(&["pool"])));
+    let why = operator_refusal(&replicas.submit_request(ANA, 3, operators::stop(&["pool"])));
     assert_eq!(why, Some(OperatorRefusal::UnknownTarget(target_id("pool"))));
     let reported = replicas.submit_request(ANA, 4, operators::stop(&["dag"]));
     let lines: Vec<&str> = heads(&reported)[0].targets.iter().map(|line| line.target.as_str()).collect();
     assert_eq!(lines, ["dag"]);
     let bytes = borsh::to_vec(&replicas.state).expect("in memory");
-    let restored = under_rules_2().state.restored(&mut &bytes[..]).expect("the encoded state is valid");
+    let restored = under_rules_2().state.decode_state(&mut &bytes[..]).expect("the encoded state is valid");
     assert_eq!(restored.root(), replicas.state.root());
 
     let back = change_targets(&replicas.state, |targets| targets[1] = genesis().targets[1].clone());
@@ -172,17 +172,17 @@ fn a_removed_target_leaves_its_slot_empty_and_regains_it_when_added_again() {
     assert_eq!(replicas.state.operations().target(1).map(TargetControls::mode), Some(Mode::Hold));
 }
 
-/// FOLD-O17 and FOLD-O18.
+/// Checks rules FOLD-O17 and FOLD-O18.
 #[test]
 fn a_source_gets_another_owner_once_both_owners_have_signed() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let bound = |owner: &str| {
         vec![BoundSource { id: SourceId::new("airflow").expect("a valid name"), owner: owner.to_owned() }]
     };
     let to = |state: &ReplicatedState, owner: &str| {
         let mut request = change(state, &state.genesis().policies);
         if let OperatorAction::ChangePolicies { sources, .. } = &mut request {
-            *sources = SourceChange::between(&state.genesis().sources, &bound(owner)).map(Box::new);
+            *sources = SourceChange::from_difference(&state.genesis().sources, &bound(owner)).map(Box::new);
         }
         request
     };
@@ -191,22 +191,22 @@ fn a_source_gets_another_owner_once_both_owners_have_signed() {
     assert!(replicas.state.genesis().sources.is_empty(), "the change needs two owners");
     replicas.submit_request(ANA, 1, request);
     assert_eq!(replicas.state.genesis().sources, bound("owner-1"));
-    let why = refused(&replicas.submit_request(ANA, 2, to(&replicas.state, "nobody")))
+    let why = operator_refusal(&replicas.submit_request(ANA, 2, to(&replicas.state, "nobody")))
         .expect("no operator acts for that owner");
     assert!(matches!(why, OperatorRefusal::BadSources(_)), "{why}");
 }
 
-/// FOLD-O17.
+/// Checks rule FOLD-O17.
 #[test]
 fn timings_can_change_except_the_window_and_checkpoint_interval() {
     type Edit = fn(&mut Parameters);
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let to = |state: &ReplicatedState, edit: Edit| {
         let mut after = state.genesis().parameters;
         edit(&mut after);
         let mut request = change(state, &state.genesis().policies);
         if let OperatorAction::ChangePolicies { times, .. } = &mut request {
-            *times = TimingChange::between(&state.genesis().parameters, &after).map(Box::new);
+            *times = TimingChange::from_difference(&state.genesis().parameters, &after).map(Box::new);
         }
         request
     };
@@ -216,7 +216,7 @@ fn timings_can_change_except_the_window_and_checkpoint_interval() {
         (|times| times.settle = Millis::from_secs(99), "deadline must be at least"),
     ];
     for ((edit, expected), counter) in refusals.into_iter().zip(1..) {
-        let why = refused(&replicas.submit_request(ANA, counter, to(&replicas.state, edit)))
+        let why = operator_refusal(&replicas.submit_request(ANA, counter, to(&replicas.state, edit)))
             .expect(expected)
             .to_string();
         assert!(why.contains(expected), "{why}");
@@ -227,24 +227,24 @@ fn timings_can_change_except_the_window_and_checkpoint_interval() {
     assert_eq!(replicas.state.genesis().parameters.stale_after, Millis::from_secs(60));
 }
 
-/// FOLD-F6.
+/// Checks rule FOLD-F6.
 #[test]
 fn a_plan_made_under_the_old_limits_is_refused() {
-    let mut replicas = FoldHarness::started(4);
-    replicas.full_window(100, &summary(&[("queue", 200)]));
+    let mut replicas = FoldHarness::with_agreed_time(4);
+    replicas.close_window_with_all_reports(100, &summary(&[("queue", 200)]));
     let decided = plan(&replicas.state, 1, Digest::ZERO, 1012);
     let narrower = change_targets(&replicas.state, with_max_slots(32));
     replicas.submit_request(ANA, 1, narrower);
-    assert_eq!(plan_refusal(&replicas.log(&decided)), Some(&PlanRefusal::OtherLimits));
+    assert_eq!(plan_refusal(&replicas.log_plan(&decided)), Some(&PlanRefusal::OtherLimits));
     let within = Plan { limits: Limits::Slots { min: 1, max: 32, max_step: 16 }, ..decided };
-    assert_eq!(plan_refusal(&replicas.log(&within)), None);
+    assert_eq!(plan_refusal(&replicas.log_plan(&within)), None);
 }
 
-/// FOLD-F5 and FOLD-H1.
+/// Checks rules FOLD-F5 and FOLD-H1.
 #[test]
 fn a_new_target_is_appended_and_is_planned_for_from_the_next_window() {
-    let mut replicas = FoldHarness::started(4);
-    let request = change_targets(&replicas.state, add("another", "owner-1"));
+    let mut replicas = FoldHarness::with_agreed_time(4);
+    let request = change_targets(&replicas.state, add_target("another", "owner-1"));
     replicas.submit_request(ANA, 1, request.clone());
     let applied = replicas.submit_request(BEA, 1, request);
     let reported = applied.changes.iter().find_map(|change| {
@@ -252,7 +252,7 @@ fn a_new_target_is_appended_and_is_planned_for_from_the_next_window() {
         Some(&change.targets[..])
     });
     assert_eq!(reported, Some(&[target_id("another")][..]));
-    let closed = replicas.full_window(100, &summary(&[("queue", 1)]));
+    let closed = replicas.close_window_with_all_reports(100, &summary(&[("queue", 1)]));
     assert!(replicas.state.snapshot(&closed).targets.contains_key(&target_id("another")));
     replicas.submit_request(BEA, 2, operators::stop(&["another"]));
     let head = replicas.submit_request(BEA, 3, operators::stop(&["another"]));
@@ -265,14 +265,15 @@ fn a_new_target_is_appended_and_is_planned_for_from_the_next_window() {
     assert_eq!(lines, ["dag", "pool", "another"]);
     // A replica that restores the state from its peers also has the new target.
     let bytes = borsh::to_vec(&replicas.state).expect("in memory");
-    let restored = FoldHarness::new(4).state.restored(&mut &bytes[..]).expect("the encoded state is valid");
+    let restored =
+        FoldHarness::new(4).state.decode_state(&mut &bytes[..]).expect("the encoded state is valid");
     assert_eq!((restored.root(), restored.genesis()), (replicas.state.root(), replicas.state.genesis()));
 }
 
-/// FOLD-O17.
+/// Checks rule FOLD-O17.
 #[test]
 fn invalid_targets_are_refused_with_a_reason() {
-    let mut replicas = FoldHarness::started(4);
+    let mut replicas = FoldHarness::with_agreed_time(4);
     let state = replicas.state.clone();
     let mut outdated = change_targets(&state, with_max_slots(99));
     if let OperatorAction::ChangePolicies { targets: Some(change), .. } = &mut outdated {
@@ -282,31 +283,32 @@ fn invalid_targets_are_refused_with_a_reason() {
         targets[1].kind = TargetKind::Pool { initial: 8, min: 1, max: 64, max_step: 2 };
     };
     let taken = |targets: &mut Vec<Target>| {
-        add("another", "owner-0")(targets);
+        add_target("another", "owner-0")(targets);
         targets[2].agent = SecretKey::from_seed(&[1; 32]).public();
     };
     let rows = [
         (outdated, "sign it again"),
         (change_targets(&state, with_max_slots(2)), "min <= initial <= max"),
         (change_targets(&state, with_small_steps), "one plan may move pool by at most 2"),
-        (change_targets(&state, add("another", "nobody")), "no operator acts for its owner"),
+        (change_targets(&state, add_target("another", "nobody")), "no operator acts for its owner"),
         (change_targets(&state, taken), "uses a replica, owner or operator key"),
         (change_targets(&state, |targets| targets[0].owner = "owner-0".to_owned()), "not the kind"),
     ];
     for ((request, expected), counter) in rows.into_iter().zip(1..) {
-        let why = refused(&replicas.submit_request(ANA, counter, request)).expect(expected).to_string();
+        let why =
+            operator_refusal(&replicas.submit_request(ANA, counter, request)).expect(expected).to_string();
         assert!(why.contains(expected), "{why}");
     }
     assert_eq!(replicas.state.genesis(), state.genesis());
 
-    let mut first = FoldHarness::with(4, Genesis { rules: Rules::One, ..genesis() });
-    first.all_tick(START_SECS);
+    let mut first = FoldHarness::with_genesis(4, Genesis { rules: Rules::One, ..genesis() });
+    first.tick_all_replicas(START_SECS);
     let request = change_targets(&first.state, with_max_slots(32));
-    let why = refused(&first.submit_request(ANA, 1, request))
+    let why = operator_refusal(&first.submit_request(ANA, 1, request))
         .expect("earlier releases do not support target changes");
     assert!(matches!(why, OperatorRefusal::NotVerified(_)), "{why}");
     assert_eq!(
-        refused(&first.submit_request(ANA, 1, operators::stop(&["pool"]))),
+        operator_refusal(&first.submit_request(ANA, 1, operators::stop(&["pool"]))),
         None,
         "the refused request consumed no counter"
     );

@@ -70,7 +70,7 @@ fn report(view: &SamplesByTask) -> WindowSummary {
                 count: values.len() as u64,
                 sum: number(values.iter().map(|value| i64::from(*value)).sum()),
                 samples: 1,
-                buckets: Buckets::of_explicit_bounds(&BOUNDS, &counts).expect("the bounds rise"),
+                buckets: Buckets::from_explicit_bounds(&BOUNDS, &counts).expect("the bounds rise"),
             }
         }
     };
@@ -202,7 +202,7 @@ fn arbitrary_report() -> impl Strategy<Value = WindowSummary> {
     let counts = proptest::collection::vec(prop_oneof![0_u64..9, any::<u64>()], BOUNDS.len() + 1);
     let distribution =
         (prop_oneof![0_u64..9, any::<u64>()], quantity(), counts).prop_map(|(count, sum, counts)| {
-            let buckets = Buckets::of_bounds(&BOUNDS, &counts).unwrap_or_default();
+            let buckets = Buckets::approximate_from_bounds(&BOUNDS, &counts).unwrap_or_default();
             SeriesSummary::Distribution { count, sum, samples: 1, buckets }
         });
     let series = prop_oneof![level, increase, distribution];
@@ -230,7 +230,7 @@ impl MergeScenario {
         self.n - self.honest.len() <= self.faults
     }
 
-    fn range(&self, indicator: &Indicator) -> Option<(Quantity, Quantity)> {
+    fn honest_range(&self, indicator: &Indicator) -> Option<(Quantity, Quantity)> {
         let own = self
             .honest
             .iter()
@@ -270,7 +270,7 @@ proptest! {
         let merged = merge(case.n, &reports);
         for indicator in indicators() {
             let MergeOutcome::Value(Interval { low, median, high }) = merged.indicator(&indicator) else { continue };
-            let range = case.range(&indicator);
+            let range = case.honest_range(&indicator);
             prop_assert!(range.is_some(), "{indicator:?}: a value that no honest replica has");
             let (least, most) = range.expect("checked above");
             prop_assert!(low <= median && median <= high, "{indicator:?}");
@@ -287,7 +287,7 @@ proptest! {
             let alone = MergeScenario { honest: case.honest.iter().map(of_one).collect(), ..case.clone() };
             for (statistic, Interval { low, median, high }) in statistics {
                 let indicator = indicators().find(|one| one.statistic == statistic && one.combine == SeriesAggregation::Min);
-                let range = alone.range(&indicator.expect("every statistic has an indicator"));
+                let range = alone.honest_range(&indicator.expect("every statistic has an indicator"));
                 prop_assert!(range.is_some(), "{statistic:?} of a series that no honest replica has");
                 let (least, most) = range.expect("checked above");
                 prop_assert!(least <= median && median <= most);

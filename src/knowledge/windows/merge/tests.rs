@@ -33,7 +33,7 @@ fn key(source: &str, name: &str, task: &str) -> SeriesKey {
     }
 }
 
-fn level(values: &[i64]) -> SeriesSummary {
+fn gauge_summary(values: &[i64]) -> SeriesSummary {
     SeriesSummary::Level {
         last: number(*values.last().expect("a level has a value")),
         min: number(*values.iter().min().expect("a level has a value")),
@@ -44,7 +44,7 @@ fn level(values: &[i64]) -> SeriesSummary {
 }
 
 fn summary_with_value(value: Option<i64>) -> WindowSummary {
-    let series = value.map(|value| (key("airflow", "queue", "a"), level(&[value])));
+    let series = value.map(|value| (key("airflow", "queue", "a"), gauge_summary(&[value])));
     WindowSummary { series: series.into_iter().collect() }
 }
 
@@ -149,7 +149,7 @@ fn a_report_is_not_counted_for_a_source_that_it_missed() {
         of_source
     });
     let counted = CountedReports::new(Rules::NEWEST, size(4), distinct, BTreeSet::new());
-    let output = counted.by_report(&indicators.each_ref()).expect("the reports differ");
+    let output = counted.values_per_report(&indicators.each_ref()).expect("the reports differ");
     assert_eq!((output.reports.len(), output.one_honest), (1, 2));
 }
 
@@ -165,14 +165,14 @@ fn an_indicator_is_computed_within_each_report() {
     let summary = |series: Vec<(&str, SeriesSummary)>| WindowSummary {
         series: series.into_iter().map(|(task, series)| (key("airflow", "queue", task), series)).collect(),
     };
-    let levels = summary(vec![("a", level(&[1, 9, 2])), ("b", level(&[4]))]);
-    let mixed = summary(vec![("a", level(&[2])), ("b", rise(5)), ("c", distribution(3, 30))]);
+    let levels = summary(vec![("a", gauge_summary(&[1, 9, 2])), ("b", gauge_summary(&[4]))]);
+    let mixed = summary(vec![("a", gauge_summary(&[2])), ("b", rise(5)), ("c", distribution(3, 30))]);
     let empty = summary(vec![("a", distribution(0, 0))]);
     let buckets = |counts: &[u64; 4]| SeriesSummary::Distribution {
         count: counts.iter().sum(),
         sum: Quantity::ZERO,
         samples: 1,
-        buckets: Buckets::of_bounds(&[16.0, 64.0, 1_024.0], counts).expect("the bounds rise"),
+        buckets: Buckets::approximate_from_bounds(&[16.0, 64.0, 1_024.0], counts).expect("the bounds rise"),
     };
     let waits = summary(vec![("a", buckets(&[9, 0, 1, 0])), ("b", buckets(&[0, 90, 0, 0]))]);
     let cases = [
@@ -279,7 +279,10 @@ fn attributes_match_by_their_text_form_since_rules_2() {
 #[test]
 fn series_of_different_reports_are_joined_by_key() {
     let series = |names: &[(&str, i64)]| WindowSummary {
-        series: names.iter().map(|(name, value)| (key("airflow", name, "a"), level(&[*value]))).collect(),
+        series: names
+            .iter()
+            .map(|(name, value)| (key("airflow", name, "a"), gauge_summary(&[*value])))
+            .collect(),
     };
     let reports = [
         series(&[("a", 1), ("c", 3)]),

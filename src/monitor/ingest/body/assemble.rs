@@ -10,7 +10,7 @@ use super::nested;
 use quorate_documents::observation::buckets::{Buckets, BucketsError};
 use quorate_monitor::{
     Amount, Batch, MAX_IDENTITY_BYTES, MetricKind, MetricSample, RefusalReason, SampleValue, Temporality,
-    UnixNanos, names_a_process,
+    UnixNanos, is_process_attribute,
 };
 use quorate_types::{Quantity, QuantityError, SourceId};
 
@@ -97,7 +97,7 @@ pub(crate) struct Quantile {
 /// A builder for a [`Batch`].
 ///
 /// For each resource, add its attributes and call [`Self::end_resource`]. For each of its metrics, call
-/// [`Self::metric`]. For each point, add its attributes and then the point.
+/// [`Self::begin_metric`]. For each point, add its attributes and then the point.
 #[derive(Debug)]
 pub(crate) struct Assembler<'a> {
     batch: Batch,
@@ -167,7 +167,7 @@ impl<'a> Assembler<'a> {
     /// Adds an attribute. Stores at most one attribute more than [`MAX_ATTRIBUTES`], so that exceeding the
     /// limit can be detected.
     #[inline]
-    pub(crate) fn attribute(&mut self, key: &'a str, value: &DecodedAttribute<'_>) {
+    pub(crate) fn add_attribute(&mut self, key: &'a str, value: &DecodedAttribute<'_>) {
         if self.attributes.len() > MAX_ATTRIBUTES {
             return;
         }
@@ -222,7 +222,7 @@ impl<'a> Assembler<'a> {
         }
         let mut source = Vec::new();
         push_text(&mut source, service);
-        self.attributes.retain(|(key, _)| *key != SERVICE_NAME && !names_a_process(key));
+        self.attributes.retain(|(key, _)| *key != SERVICE_NAME && !is_process_attribute(key));
         let mut resource = Vec::new();
         self.encode_attributes(&mut resource);
         if resource.len() > MAX_IDENTITY_BYTES {
@@ -233,14 +233,14 @@ impl<'a> Assembler<'a> {
     }
 
     /// Records whether metadata declares a metric as a counter.
-    pub(crate) fn metric_type(&mut self, name: &str, rises: bool) {
+    pub(crate) fn record_metric_type(&mut self, name: &str, rises: bool) {
         if (1..=MAX_NAME_BYTES).contains(&name.len()) {
             self.batch.metric_types.push((name.to_owned(), rises));
         }
     }
 
     /// Starts a metric. The points that follow belong to it.
-    pub(crate) fn metric(&mut self, name: &'a str) {
+    pub(crate) fn begin_metric(&mut self, name: &'a str) {
         let is_name = (1..=MAX_NAME_BYTES).contains(&name.len()) && self.was_valid_utf8(name);
         self.name = if is_name { Ok(name) } else { Err(RefusalReason::BadName) };
         (self.bounds, self.has_bounds) = (None, false);
@@ -248,7 +248,7 @@ impl<'a> Assembler<'a> {
 
     /// Sets the explicit bucket bounds of the next histogram point. Only the bounds of a metric's first point
     /// are kept.
-    pub(crate) fn bounds(&mut self, bounds: &[f64]) {
+    pub(crate) fn set_bounds(&mut self, bounds: &[f64]) {
         if !self.has_bounds && !bounds.is_empty() {
             self.bounds = Some(bounds.to_vec());
         }
@@ -260,17 +260,17 @@ impl<'a> Assembler<'a> {
             let metric: String =
                 self.name.unwrap_or("a metric").chars().take(MAX_QUOTED_CHARACTERS).collect();
             let source = self.source.as_ref().map_or(self.invalid_source_name.as_str(), SourceId::as_str);
-            reason.example(&metric, source)
+            reason.format_example(&metric, source)
         };
         self.batch.refuse_metric(self.source.as_ref(), self.name.ok(), reason, points, text);
     }
 
     /// Adds a gauge or sum point.
-    pub(crate) fn number(&mut self, shape: MetricShape, head: PointHeader, value: Option<PointValue>) {
-        self.point(shape.kind, head, || {
+    pub(crate) fn add_number(&mut self, shape: MetricShape, head: PointHeader, value: Option<PointValue>) {
+        self.add_point(shape.kind, head, || {
             let value = match value.ok_or(RefusalReason::NoValue)? {
                 PointValue::Integer(number) => Quantity::from_i64(number),
-                PointValue::Double(number) => quantity(number)?,
+                PointValue::Double(number) => to_quantity(number)?,
                 PointValue::Exact(number) => number,
             };
             match (shape.kind, shape.temporality) {
@@ -289,7 +289,7 @@ impl<'a> Assembler<'a> {
     }
 
     /// Adds an explicit or exponential histogram point.
-    pub(crate) fn histogram(&mut self, shape: MetricShape, head: PointHeader, histogram: Histogram) {
+    pub(crate) fn add_histogram(&mut self, shape: MetricShape, head: PointHeader, histogram: Histogram) {
         let measure = || {
             let temporality = shape.temporality.ok_or(RefusalReason::NoTemporality)?;
             let Histogram { count, sum, min, max, buckets } = histogram;
@@ -309,20 +309,20 @@ impl<'a> Assembler<'a> {
 
     /// Adds a summary point as a distribution without buckets, plus one gauge per quantile. Quantiles from
     /// several processes cannot be merged, and storing them as gauges prevents that.
-    pub(crate) fn summary(&mut self, head: PointHeader, count: u64, sum: f64, quantiles: &[Quantile]) {
+    pub(crate) fn add_summary(&mut self, head: PointHeader, count: u64, sum: f64, quantiles: &[Quantile]) {
         if quantiles.len() > MAX_QUANTILES {
             return self.refuse(RefusalReason::TooManyPoints, 1);
         }
         // Clients send NaN for a quantile when there were no recent observations.
         let known = quantiles.iter().filter(|quantile| !quantile.value.is_nan());
         let levels = known.map(|Quantile { quantile: which, value }| {
-            Ok((nested::double(*which), SampleValue::Level(quantity(*value)?)))
+            Ok((nested::encode_double(*which), SampleValue::Level(to_quantity(*value)?)))
         });
         let levels = match levels.collect::<Result<Vec<_>, _>>() {
             Ok(levels) => levels,
             Err(reason) => return self.refuse(reason, 1),
         };
-        let before = self.batch.mark();
+        let before = self.batch.savepoint();
         let taken = self.try_summary(head, levels, || {
             Ok(SampleValue::Growth(Temporality::Cumulative, distribution(count, Some(sum))?))
         });
@@ -341,13 +341,13 @@ impl<'a> Assembler<'a> {
         self.try_point(MetricKind::Summary, head, growth, false)?;
         for (which, measure) in levels {
             self.attributes.retain(|(key, _)| *key != QUANTILE);
-            self.attribute(QUANTILE, &DecodedAttribute::Text(&which));
+            self.add_attribute(QUANTILE, &DecodedAttribute::Text(&which));
             self.try_point(MetricKind::Gauge, head, || Ok(measure), true)?;
         }
         Ok(())
     }
 
-    fn point(
+    fn add_point(
         &mut self,
         kind: MetricKind,
         head: PointHeader,
@@ -418,7 +418,7 @@ impl<'a> Assembler<'a> {
     }
 
     fn encode_attributes(&self, bytes: &mut Vec<u8>) {
-        bytes.extend_from_slice(&length(self.attributes.len()));
+        bytes.extend_from_slice(&encode_length(self.attributes.len()));
         for (key, value) in &self.attributes {
             push_text(bytes, key);
             bytes.extend_from_slice(&self.values[value.clone()]);
@@ -432,14 +432,14 @@ fn distribution(count: u64, sum: Option<f64>) -> Result<Amount, RefusalReason> {
         return Err(RefusalReason::OutOfRange);
     }
     let sum = match sum {
-        Some(sum) => quantity(sum)?,
+        Some(sum) => to_quantity(sum)?,
         None if count == 0 => Quantity::ZERO,
         None => return Err(RefusalReason::NoSum),
     };
     Ok(Amount::new(Quantity::from_u64(count), sum))
 }
 
-fn quantity(number: f64) -> Result<Quantity, RefusalReason> {
+fn to_quantity(number: f64) -> Result<Quantity, RefusalReason> {
     Quantity::from_f64(number).map_err(|error| match error {
         QuantityError::NotFinite => RefusalReason::NotFinite,
         QuantityError::OutOfRange | QuantityError::NotDecimal(_) => RefusalReason::OutOfRange,
@@ -448,10 +448,10 @@ fn quantity(number: f64) -> Result<Quantity, RefusalReason> {
 
 #[inline]
 fn push_text(bytes: &mut Vec<u8>, text: &str) {
-    bytes.extend_from_slice(&length(text.len()));
+    bytes.extend_from_slice(&encode_length(text.len()));
     bytes.extend_from_slice(text.as_bytes());
 }
 
-fn length(length: usize) -> [u8; 4] {
+fn encode_length(length: usize) -> [u8; 4] {
     u32::try_from(length).expect("a body is far smaller than 4 GiB").to_le_bytes()
 }

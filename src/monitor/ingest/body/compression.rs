@@ -15,7 +15,7 @@ pub const MAX_BODY_BYTES: usize = 4 * 1024 * 1024;
 pub const MAX_DECOMPRESSED_BYTES: usize = 16 * 1024 * 1024;
 
 /// The supported values of [`Encoding`], for error messages.
-const ALLOWED: &str = "gzip, deflate or identity";
+const SUPPORTED_ENCODINGS: &str = "gzip, deflate or identity";
 
 /// Snappy's maximum expansion ratio: three bytes of input copy up to 64 bytes of output.
 const MAX_SNAPPY_EXPANSION: usize = 22;
@@ -42,7 +42,7 @@ impl Encoding {
             "" | "identity" => Ok(Self::Identity),
             "gzip" | "x-gzip" => Ok(Self::Gzip),
             "deflate" => Ok(Self::Deflate),
-            _ => Err(DecodeError::unsupported_encoding(given, ALLOWED)),
+            _ => Err(DecodeError::unsupported_encoding(given, SUPPORTED_ENCODINGS)),
         }
     }
 }
@@ -79,12 +79,12 @@ pub(crate) fn decompress_snappy(body: &[u8], most: usize) -> Result<Vec<u8>, Dec
         )));
     }
     if claimed > most {
-        return Err(too_large(most));
+        return Err(too_large_error(most));
     }
     snap::raw::Decoder::new().decompress_vec(body).map_err(|error| refused(error.to_string()))
 }
 
-const fn too_large(most: usize) -> DecodeError {
+const fn too_large_error(most: usize) -> DecodeError {
     DecodeError::TooLarge { most, decompressed: true }
 }
 
@@ -94,7 +94,7 @@ fn gunzip(body: &[u8], most: usize) -> Result<Vec<u8>, DecodeError> {
         .take(most as u64 + 1)
         .read_to_end(&mut plain)
         .map_err(|error| DecodeError::Compression { encoding: "gzip", why: error.to_string() })?;
-    if plain.len() > most { Err(too_large(most)) } else { Ok(plain) }
+    if plain.len() > most { Err(too_large_error(most)) } else { Ok(plain) }
 }
 
 /// Decompresses a zlib stream. Uses flate2's low-level API, because its reader does not detect a truncated
@@ -110,7 +110,7 @@ fn inflate(body: &[u8], most: usize) -> Result<Vec<u8>, DecodeError> {
             .decompress_vec(&body[consumed..], &mut plain, FlushDecompress::None)
             .map_err(|error| refused(error.to_string()))?;
         if plain.len() > most {
-            return Err(too_large(most));
+            return Err(too_large_error(most));
         }
         match status {
             Status::StreamEnd if stream.total_in() == body.len() as u64 => return Ok(plain),

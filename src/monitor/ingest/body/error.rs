@@ -48,16 +48,16 @@ pub enum DecodeError {
 impl DecodeError {
     /// Creates the error for an unsupported content type.
     pub(crate) fn unsupported_type(given: &str, allowed: &'static str) -> Self {
-        Self::UnsupportedType { given: shortened(given), allowed }
+        Self::UnsupportedType { given: truncate_header(given), allowed }
     }
 
     /// Creates the error for an unsupported content encoding.
     pub(crate) fn unsupported_encoding(given: &str, allowed: &'static str) -> Self {
-        Self::UnsupportedEncoding { given: shortened(given), allowed }
+        Self::UnsupportedEncoding { given: truncate_header(given), allowed }
     }
 }
 
 /// Truncates a client's header value to 80 characters for an error message.
-fn shortened(given: &str) -> String {
+fn truncate_header(given: &str) -> String {
     given.chars().take(80).collect()
 }

@@ -15,31 +15,32 @@ pub(crate) const MAX_VALUES: usize = MAX_IDENTITY_BYTES;
 
 pub(crate) const JSON_NULL: &str = "null";
 
-pub(crate) fn text(text: &str) -> String {
+pub(crate) fn encode_text(text: &str) -> String {
     serde_json::to_string(text).expect("a string is valid JSON")
 }
 
-pub(crate) fn double(number: f64) -> String {
+pub(crate) fn encode_double(number: f64) -> String {
     if number.is_finite() {
         serde_json::to_string(&number).expect("a finite number is valid JSON")
     } else if number.is_nan() {
-        text("NaN")
+        encode_text("NaN")
     } else if number > 0.0 {
-        text("Infinity")
+        encode_text("Infinity")
     } else {
-        text("-Infinity")
+        encode_text("-Infinity")
     }
 }
 
-pub(crate) fn bytes(bytes: &[u8]) -> String {
-    text(&base64::engine::general_purpose::STANDARD.encode(bytes))
+pub(crate) fn encode_bytes(bytes: &[u8]) -> String {
+    encode_text(&base64::engine::general_purpose::STANDARD.encode(bytes))
 }
 
-pub(crate) fn list(values: &[String]) -> String {
+pub(crate) fn encode_list(values: &[String]) -> String {
     format!("[{}]", values.join(","))
 }
 
-pub(crate) fn map(entries: &BTreeMap<&str, String>) -> String {
-    let entries: Vec<String> = entries.iter().map(|(key, value)| format!("{}:{value}", text(key))).collect();
+pub(crate) fn encode_map(entries: &BTreeMap<&str, String>) -> String {
+    let entries: Vec<String> =
+        entries.iter().map(|(key, value)| format!("{}:{value}", encode_text(key))).collect();
     format!("{{{}}}", entries.join(","))
 }

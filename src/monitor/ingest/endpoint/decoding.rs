@@ -24,7 +24,7 @@ use quorate_monitor::Batch;
 pub const QUICK_BYTES: usize = 256 * 1024;
 
 /// The number of small bodies that are decoded concurrently.
-const QUICK_WORKERS: usize = 2;
+const SMALL_BODY_WORKERS: usize = 2;
 
 /// The maximum number of small bodies that one tenant may have queued or in progress. For an engine's
 /// exports, that is some tens of milliseconds of work.
@@ -35,7 +35,7 @@ const MAX_QUEUED_SMALL_BYTES: usize = 4 * 1024 * 1024;
 
 /// The number of large bodies that are decoded concurrently. Each is up to 16 MiB, and needs several times
 /// that during decoding.
-const LARGE_WORKERS: usize = 1;
+const LARGE_BODY_WORKERS: usize = 1;
 
 /// The maximum number of large bodies that one tenant may have queued or in progress. Each takes up to 200 ms
 /// to decode.
@@ -86,8 +86,8 @@ struct DecodeQueue {
 }
 
 impl DecodeQueue {
-    fn new(indices: usize, workers: usize) -> Self {
-        Self { permits: PermitPool::new(indices), workers: Arc::new(Semaphore::new(workers)) }
+    fn new(permit_count: usize, workers: usize) -> Self {
+        Self { permits: PermitPool::new(permit_count), workers: Arc::new(Semaphore::new(workers)) }
     }
 
     /// Acquires a queue permit or fails immediately, then waits for a worker.
@@ -95,9 +95,9 @@ impl DecodeQueue {
         &self,
         by: Option<&AllowedSources>,
     ) -> Result<(QuotaPermit, OwnedSemaphorePermit), DecodeFailure> {
-        let index = self.permits.of(by).try_acquire(1).ok_or(DecodeFailure::Overloaded)?;
+        let permit = self.permits.quota_for(by).try_acquire(1).ok_or(DecodeFailure::Overloaded)?;
         let worker = Arc::clone(&self.workers).acquire_owned().await;
-        Ok((index, worker.map_err(|_| DecodeFailure::Overloaded)?))
+        Ok((permit, worker.map_err(|_| DecodeFailure::Overloaded)?))
     }
 }
 
@@ -114,9 +114,9 @@ impl DecoderPool {
         Self {
             rules,
             types: MetricTypes::default(),
-            quick: DecodeQueue::new(MAX_QUEUED_SMALL_BODIES, QUICK_WORKERS),
+            quick: DecodeQueue::new(MAX_QUEUED_SMALL_BODIES, SMALL_BODY_WORKERS),
             quick_bytes: PermitPool::new(MAX_QUEUED_SMALL_BYTES),
-            large: DecodeQueue::new(MAX_QUEUED_LARGE_BODIES, LARGE_WORKERS),
+            large: DecodeQueue::new(MAX_QUEUED_LARGE_BODIES, LARGE_BODY_WORKERS),
         }
     }
 
@@ -148,10 +148,13 @@ impl DecoderPool {
         by: Option<&AllowedSources>,
         hints: Arc<TypeHints>,
     ) -> Result<Batch, DecodeFailure> {
-        let context = DecodeContext { rules: self.rules, types: self.types.of(by), hints };
+        let context = DecodeContext { rules: self.rules, types: self.types.declared_by(by), hints };
         let encoded = if encoded.body.len() <= QUICK_BYTES {
-            let bytes =
-                self.quick_bytes.of(by).try_acquire(encoded.body.len()).ok_or(DecodeFailure::Overloaded)?;
+            let bytes = self
+                .quick_bytes
+                .quota_for(by)
+                .try_acquire(encoded.body.len())
+                .ok_or(DecodeFailure::Overloaded)?;
             let held = (self.quick.enter(by).await?, bytes);
             match decode_on_blocking_thread(encoded, context.clone(), QUICK_BYTES, held).await? {
                 (encoded, Err(DecodeError::TooLarge { decompressed: true, .. })) => encoded,
@@ -167,8 +170,8 @@ impl DecoderPool {
 
     /// Acquires all workers for large bodies, to simulate a busy decoder.
     #[cfg(test)]
-    pub(crate) async fn occupy_large(&self) -> OwnedSemaphorePermit {
-        let workers = u32::try_from(LARGE_WORKERS).expect("the worker count fits in u32");
+    pub(crate) async fn occupy_large_body_workers(&self) -> OwnedSemaphorePermit {
+        let workers = u32::try_from(LARGE_BODY_WORKERS).expect("the worker count fits in u32");
         Arc::clone(&self.large.workers)
             .acquire_many_owned(workers)
             .await

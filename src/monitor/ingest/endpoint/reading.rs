@@ -54,7 +54,7 @@ pub async fn read(
 /// Reads and discards a body.
 pub(crate) async fn drain(body: Body) {
     // Errors do not matter, because the body is discarded.
-    let _ = read(body, Some(&memory_budget(0).of(None))).await;
+    let _ = read(body, Some(&memory_budget(0).quota_for(None))).await;
 }
 
 async fn read_to_end(

@@ -58,8 +58,8 @@ pub fn success(form: BodyFormat, reported: &IngestProgress) -> Response {
         (BodyFormat::Otlp(format), _) => otlp_success(format, reported.ingested()),
         // Prometheus only logs error responses, and then drops the body. That loses nothing here, because no
         // point was accepted.
-        (BodyFormat::RemoteWrite, _) => match reported.ingested().refused_in_words() {
-            Some(why) if reported.ingested().is_misnamed() => {
+        (BodyFormat::RemoteWrite, _) => match reported.ingested().describe_refused_points() {
+            Some(why) if reported.ingested().has_only_naming_errors() => {
                 refusal(Some(form), StatusCode::BAD_REQUEST, &format!("not counted: {why}"))
             }
             Some(_) | None => (
@@ -80,7 +80,7 @@ pub fn success(form: BodyFormat, reported: &IngestProgress) -> Response {
 /// Builds the response to lineage events. A relay passes the losses from the client's earlier requests in
 /// `earlier_losses`.
 #[must_use]
-pub fn events(outcome: &EventsOutcome, earlier_losses: Option<String>) -> Response {
+pub fn events_response(outcome: &EventsOutcome, earlier_losses: Option<String>) -> Response {
     let losses = (!outcome.losses.is_empty()).then(|| outcome.losses.to_string());
     let warnings: Vec<String> = losses.into_iter().chain(earlier_losses).collect();
     match &outcome.invalid {
@@ -114,7 +114,7 @@ fn counts_json(ingested: &IngestOutcome) -> serde_json::Value {
     let rejected: serde_json::Map<_, _> =
         ingested.rejected.iter().map(|(reason, points)| (reason.to_string(), (*points).into())).collect();
     let mut body = serde_json::json!({"accepted": ingested.accepted, "rejected": rejected});
-    if let Some(why) = ingested.refused_in_words() {
+    if let Some(why) = ingested.describe_refused_points() {
         body["why"] = why.into();
     }
     if let Some(warning) = warning(ingested) {
@@ -136,7 +136,7 @@ fn warning(ingested: &IngestOutcome) -> Option<String> {
 
 fn otlp_success(format: OtlpFormat, ingested: &IngestOutcome) -> Response {
     let rejected: u64 = ingested.rejected.values().sum();
-    let refused = ingested.refused_in_words().map(|why| format!("not counted: {why}"));
+    let refused = ingested.describe_refused_points().map(|why| format!("not counted: {why}"));
     let reported: Vec<String> = refused.into_iter().chain(warning(ingested)).collect();
     // In OTLP, a message with zero rejected points is a warning.
     let partial_success = (!reported.is_empty()).then(|| ExportMetricsPartialSuccess {

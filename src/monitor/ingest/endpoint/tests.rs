@@ -111,7 +111,7 @@ async fn posted_points_appear_in_the_next_closed_window() {
     let [one, two, three] = [1, 2, 3].map(Quantity::from_i64);
     let level = SeriesSummary::Level { last: two, min: one, max: two, sum: three, samples: 2 };
     assert_eq!((summaries, closed.unseen.is_empty()), (vec![&level], true));
-    assert_eq!((counters.taken(), monitor.counters().accepted_points()), (2, 4));
+    assert_eq!((counters.accepted_requests(), monitor.counters().accepted_points()), (2, 4));
     assert!(monitor.close(window).await.is_err(), "a window closes once");
 }
 
@@ -170,7 +170,7 @@ async fn traces_and_logs_are_accepted_and_dropped() {
         let response = post(&router, path, &[PROTOBUF], "not looked at").await;
         assert_eq!((response.status(), text(response).await), (StatusCode::OK, String::new()));
     }
-    assert_eq!((counters.dropped(), counters.taken()), (2, 0));
+    assert_eq!((counters.dropped(), counters.accepted_requests()), (2, 0));
 }
 
 fn assert_overloaded(response: &Response<Body>) {
@@ -195,7 +195,7 @@ async fn a_stalled_monitor_causes_429_once_the_queue_is_full_and_then_recovers()
         assert_eq!(monitor.queued(), queued, "a rejected request is not queued");
     }
     assert_eq!(queued.0, MAX_QUEUED_BATCHES);
-    assert_eq!((counters.taken(), counters.overloaded()), (MAX_QUEUED_BATCHES as u64, 50));
+    assert_eq!((counters.accepted_requests(), counters.overloaded()), (MAX_QUEUED_BATCHES as u64, 50));
 
     let owner = tokio::spawn(owner.run());
     let closed = monitor.close(WindowIndex::containing(NOW, WINDOW)).await.expect("it is open");
@@ -234,7 +234,7 @@ async fn a_response_reports_decode_rejections_without_waiting_for_the_monitor() 
     assert!(text.contains("1 no_value"), "{text}");
 }
 
-fn bomb() -> Vec<u8> {
+fn decompression_bomb() -> Vec<u8> {
     use std::io::Write as _;
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     encoder.write_all(&vec![b' '; 17 * 1024 * 1024]).expect("memory can be written");
@@ -245,8 +245,8 @@ fn bomb() -> Vec<u8> {
 async fn decompression_bombs_do_not_delay_normal_requests() {
     let endpoint = IngestEndpoint::new(monitor(), LONG_TIMEOUT);
     let router = build_router(endpoint.clone());
-    let bomb = bomb();
-    let occupied = endpoint.decoding.occupy_large().await;
+    let bomb = decompression_bomb();
+    let occupied = endpoint.decoding.occupy_large_body_workers().await;
     let flood: Vec<_> = (0..MAX_QUEUED_LARGE_BODIES + 5)
         .map(|_| {
             let (router, bomb) = (router.clone(), bomb.clone());
@@ -346,7 +346,7 @@ async fn a_token_for_one_source_cannot_post_points_of_another() {
         let answer = post(&router, "/v1/metrics", &[JSON], body.clone()).await;
         assert_eq!(answer.status(), expected, "{body}");
     }
-    assert_eq!((counters.taken(), counters.refused()), (1, 3));
+    assert_eq!((counters.accepted_requests(), counters.refused()), (1, 3));
 }
 
 #[tokio::test]
@@ -364,7 +364,7 @@ async fn rejected_points_are_counted_per_source() {
     let tally = monitor.counters().sources();
     let airflow = tally.by_source.iter().map(|(source, counts)| (source.as_str(), counts.clone()));
     let one_late = std::collections::BTreeMap::from([(RefusalReason::Future, 1)]);
-    let example = RefusalReason::Future.example("open_slots", "airflow")
+    let example = RefusalReason::Future.format_example("open_slots", "airflow")
         + "; by this replica's clock it is 60 s in the future";
     let examples = std::collections::BTreeMap::from([(RefusalReason::Future, example)]);
     let since = WindowIndex::containing(NOW, WINDOW).start(WINDOW);
@@ -457,7 +457,7 @@ async fn remote_write_and_plain_samples_are_counted_as_otlp_is() {
     assert_eq!(*increase, Quantity::from_i64(2));
     let refused = &monitor.counters().sources().by_source.into_values().next().expect("one source").refused;
     assert_eq!(*refused, [(RefusalReason::NotFinite, 1), (RefusalReason::Future, 1)].into());
-    assert_eq!((counters.taken(), counters.refused()), (3, 0));
+    assert_eq!((counters.accepted_requests(), counters.refused()), (3, 0));
 }
 
 #[tokio::test]
@@ -522,7 +522,7 @@ async fn a_burst_of_large_bodies_affects_only_its_own_tenant() {
         router.clone().layer(axum::Extension(AllowedSources(Arc::new(sources.into()))))
     };
     let (loud, quiet) = (speaks_for("loud"), speaks_for("quiet"));
-    let occupied = endpoint.decoding.occupy_large().await;
+    let occupied = endpoint.decoding.occupy_large_body_workers().await;
     let large = format!("{}{}", gauge_from("loud", &[1]), " ".repeat(decoding::QUICK_BYTES));
     let burst: Vec<_> = (0..=MAX_QUEUED_LARGE_BODIES)
         .map(|_| {
@@ -553,7 +553,7 @@ async fn a_burst_of_large_bodies_affects_only_its_own_tenant() {
 }
 
 #[tokio::test]
-async fn a_full_queue_marks_only_the_sources_of_dropped_batches() {
+async fn a_full_queue_records_a_loss_only_for_the_sources_of_dropped_batches() {
     let (monitor, owner) = task::prepare(Monitor::new(PARAMETERS, NOW), || NOW);
     let batch = |name: &str| {
         let decoded = crate::otlp::decode(gauge_from(name, &[1]).as_bytes(), Some("application/json"), None);
@@ -590,7 +590,7 @@ async fn incomplete_sources(monitor: &MonitorHandle) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn an_unreadable_body_marks_the_sources_of_its_token_or_else_of_its_client() {
+async fn an_unreadable_body_is_a_loss_for_the_sources_of_its_token_or_client() {
     let from = |router: &Router, address: &str| {
         router.clone().layer(axum::Extension(quorate_runtime::http::server::ClientName(address.into())))
     };
@@ -614,7 +614,7 @@ async fn an_unreadable_body_marks_the_sources_of_its_token_or_else_of_its_client
 }
 
 #[tokio::test]
-async fn an_invalid_point_of_another_source_marks_only_the_tokens_sources() {
+async fn an_invalid_point_records_a_loss_only_for_sources_that_the_token_permits() {
     let monitor = monitor();
     let token = AllowedSources(Arc::new([SourceId::new("billing").expect("a valid name")].into()));
     let router = routes(monitor.clone()).0.layer(axum::Extension(token));

@@ -31,7 +31,7 @@ use quorate_types::{Millis, WindowIndex};
 const WINDOW: Millis = Millis::from_secs(10);
 
 fn monitor(rules: Rules) -> Monitor {
-    Monitor::new(MonitorParameters::of(rules, &Parameters::for_window(WINDOW)), at(0))
+    Monitor::new(MonitorParameters::from_cluster_parameters(rules, &Parameters::for_window(WINDOW)), at(0))
 }
 
 /// Starts a monitor whose clock is fixed at 15 s.
@@ -145,7 +145,7 @@ fn open_runs_survive_a_restart_and_count_immediately_if_no_event_was_lost() {
             lineage.accept_events(&mut batch, at(second), Rules::NEWEST).map(|it| it.ingested.accepted),
             Some(1)
         );
-        lineage.feed(&mut monitor, ending_at(second), &origins);
+        lineage.add_gauges_to_window(&mut monitor, ending_at(second), &origins);
         writers(&monitor.close(ending_at(second)).expect("it is open"))
     };
     let rows = [
@@ -177,13 +177,16 @@ fn runs_that_were_saved_under_rules_2_leave_lineage_partial_under_rules_3() {
             at(2),
             rules,
         );
-        assert!(!before.feed(&mut monitor(rules), ending_at(20), &origins));
+        assert!(!before.add_gauges_to_window(&mut monitor(rules), ending_at(20), &origins));
         let after = Lineage::restore(&before.save(SavePoint::Stopped).expect("there are events"), at(25))
             .expect("the saved state is intact");
         // Simulate a relay confirming delivery for the downtime.
         super::lock(&after.arrivals).last_unavailable_at = None;
         after.use_rules(Rules::Three);
-        assert_eq!(after.feed(&mut monitor(Rules::Three), ending_at(30), &origins), is_partial);
+        assert_eq!(
+            after.add_gauges_to_window(&mut monitor(Rules::Three), ending_at(30), &origins),
+            is_partial
+        );
     }
 }
 

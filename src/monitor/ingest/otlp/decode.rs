@@ -7,7 +7,7 @@ use crate::body::{DecodeError, Encoding, MAX_DECOMPRESSED_BYTES, assemble::Assem
 use quorate_monitor::Batch;
 
 /// The supported content types, for error messages.
-const ALLOWED: &str = "application/x-protobuf or application/json";
+const SUPPORTED_CONTENT_TYPES: &str = "application/x-protobuf or application/json";
 
 /// The two encodings of OTLP over HTTP. A response uses the same encoding as its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ impl OtlpFormat {
         } else if media_type.eq_ignore_ascii_case("application/json") {
             Ok(Self::Json)
         } else {
-            Err(DecodeError::unsupported_type(given, ALLOWED))
+            Err(DecodeError::unsupported_type(given, SUPPORTED_CONTENT_TYPES))
         }
     }
 
@@ -45,7 +45,7 @@ impl OtlpFormat {
     }
 
     /// Describes the expected body, for error messages.
-    pub(super) const fn expected(self) -> &'static str {
+    pub(super) const fn describe_expected_body(self) -> &'static str {
         match self {
             Self::Protobuf => "an OTLP metrics request in application/x-protobuf",
             Self::Json => "an OTLP metrics request in application/json",
@@ -78,7 +78,7 @@ pub fn decode_within(
 ) -> Result<Batch, DecodeError> {
     let encoding = Encoding::of_header(content_encoding)?;
     let plain = decompress(body, encoding, most)?;
-    let malformed = |why: String| DecodeError::Malformed { expected: format.expected(), why };
+    let malformed = |why: String| DecodeError::Malformed { expected: format.describe_expected_body(), why };
     match format {
         OtlpFormat::Protobuf => {
             let mut assembler = Assembler::for_body(plain.len());

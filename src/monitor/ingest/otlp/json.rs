@@ -209,7 +209,7 @@ impl ExportRequest {
 
 impl JsonMetric {
     fn read<'a>(&'a self, into: &mut Assembler<'a>) {
-        into.metric(self.name.as_deref().unwrap_or_default());
+        into.begin_metric(self.name.as_deref().unwrap_or_default());
         if let Some(data) = &self.gauge {
             data.points().for_each(|point| point.read_number(MetricShape::GAUGE, into));
         }
@@ -274,7 +274,7 @@ impl DataPoint {
         read_attributes(&self.attributes, into);
         let integer = self.as_int.to_i64().map(PointValue::Integer);
         let value = integer.or_else(|| self.as_double.to_f64().map(PointValue::Double));
-        into.number(shape, self.header(), value);
+        into.add_number(shape, self.header(), value);
     }
 
     fn read_histogram<'a>(&'a self, shape: MetricShape, into: &mut Assembler<'a>) {
@@ -292,15 +292,15 @@ impl DataPoint {
             | MetricKind::Summary => self.explicit_buckets(),
         };
         if let (MetricKind::Histogram, Some(bounds)) = (shape.kind, &self.explicit_bounds.0) {
-            into.bounds(bounds);
+            into.set_bounds(bounds);
         }
         let (sum, min, max) = (self.sum.to_f64(), self.min.0, self.max.0);
-        into.histogram(shape, self.header(), Histogram { count, sum, min, max, buckets });
+        into.add_histogram(shape, self.header(), Histogram { count, sum, min, max, buckets });
     }
 
     fn explicit_buckets(&self) -> Result<Buckets, BucketsError> {
         match (&self.explicit_bounds.0, &self.bucket_counts.0) {
-            (Some(bounds), Some(counts)) => Buckets::of_explicit_bounds(bounds, counts),
+            (Some(bounds), Some(counts)) => Buckets::from_explicit_bounds(bounds, counts),
             (Some(_) | None, Some(_) | None) => Err(BucketsError::Bounds),
         }
     }
@@ -312,7 +312,12 @@ impl DataPoint {
             JsonBucketRange::offset_and_counts(self.negative.as_ref())?,
             JsonBucketRange::offset_and_counts(self.positive.as_ref())?,
         );
-        Buckets::of_counts(scale.ok_or(BucketsError::Scale)?, zero, (below, negative), (above, positive))
+        Buckets::from_exponential_counts(
+            scale.ok_or(BucketsError::Scale)?,
+            zero,
+            (below, negative),
+            (above, positive),
+        )
     }
 
     fn read_summary<'a>(&'a self, into: &mut Assembler<'a>) {
@@ -327,7 +332,9 @@ impl DataPoint {
             .flatten()
             .map(|one| Some(Quantile { quantile: number(&one.quantile)?, value: number(&one.value)? }));
         match (self.count.or_zero(), number(&self.sum), quantiles.collect::<Option<Vec<_>>>()) {
-            (Some(count), Some(sum), Some(quantiles)) => into.summary(self.header(), count, sum, &quantiles),
+            (Some(count), Some(sum), Some(quantiles)) => {
+                into.add_summary(self.header(), count, sum, &quantiles);
+            }
             (_, _, _) => into.refuse(RefusalReason::NoValue, 1),
         }
     }
@@ -339,7 +346,7 @@ fn read_attributes<'a>(attributes: &'a NullableList<KeyValue>, into: &mut Assemb
             Some(value) => value.read(),
             None => DecodedAttribute::Other(nested::JSON_NULL.to_owned()),
         };
-        into.attribute(attribute.key.as_deref().unwrap_or_default(), &value);
+        into.add_attribute(attribute.key.as_deref().unwrap_or_default(), &value);
     }
 }
 
@@ -362,24 +369,24 @@ impl AnyValue {
             (None, _) | (_, None) => nested::JSON_NULL.to_owned(),
         };
         if let Some(text) = &self.string_value {
-            nested::text(text)
+            nested::encode_text(text)
         } else if let Some(truth) = self.bool_value {
             truth.to_string()
         } else if let Some(number) = self.int_value.to_i64() {
             number.to_string()
         } else if let Some(number) = self.double_value.to_f64() {
-            nested::double(number)
+            nested::encode_double(number)
         } else if let Some(list) = &self.array_value {
             let values = list.values.iter().flatten().take(nested::MAX_VALUES);
             let values = values.map(|value| nested_value(value.as_deref()));
-            nested::list(&values.collect::<Vec<_>>())
+            nested::encode_list(&values.collect::<Vec<_>>())
         } else if let Some(map) = &self.kvlist_value {
             let entries = map.values.iter().flatten().take(nested::MAX_VALUES);
             let entries = entries
                 .map(|entry| (entry.key.as_deref().unwrap_or_default(), nested_value(entry.value.as_ref())));
-            nested::map(&entries.collect())
+            nested::encode_map(&entries.collect())
         } else if let Some(base64) = &self.bytes_value {
-            nested::text(base64)
+            nested::encode_text(base64)
         } else {
             nested::JSON_NULL.to_owned()
         }

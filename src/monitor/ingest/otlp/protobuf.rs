@@ -71,7 +71,7 @@ fn read_metric<'a>(message: FieldReader<'a>, into: &mut Assembler<'a>) -> Result
             _ => {}
         }
     }
-    into.metric(name);
+    into.begin_metric(name);
     let Some(data) = data else {
         return Ok(());
     };
@@ -139,7 +139,7 @@ fn read_number<'a>(
             _ => {}
         }
     }
-    into.number(shape, head, value);
+    into.add_number(shape, head, value);
     Ok(())
 }
 
@@ -167,9 +167,9 @@ fn read_histogram<'a>(
             _ => {}
         }
     }
-    let buckets = Buckets::of_explicit_bounds(&bounds, &counts);
-    into.bounds(&bounds);
-    into.histogram(shape, head, Histogram { count, sum, min, max, buckets });
+    let buckets = Buckets::from_explicit_bounds(&bounds, &counts);
+    into.set_bounds(&bounds);
+    into.add_histogram(shape, head, Histogram { count, sum, min, max, buckets });
     Ok(())
 }
 
@@ -200,8 +200,13 @@ fn read_exponential_histogram<'a>(
             _ => {}
         }
     }
-    let buckets = Buckets::of_counts(scale, zero, negative.offset_and_counts(), positive.offset_and_counts());
-    into.histogram(shape, head, Histogram { count, sum, min, max, buckets });
+    let buckets = Buckets::from_exponential_counts(
+        scale,
+        zero,
+        negative.offset_and_counts(),
+        positive.offset_and_counts(),
+    );
+    into.add_histogram(shape, head, Histogram { count, sum, min, max, buckets });
     Ok(())
 }
 
@@ -255,7 +260,7 @@ fn read_summary<'a>(mut point: FieldReader<'a>, into: &mut Assembler<'a>) -> Res
             _ => {}
         }
     }
-    into.summary(head, count, sum, &quantiles);
+    into.add_summary(head, count, sum, &quantiles);
     Ok(())
 }
 
@@ -282,7 +287,7 @@ fn read_attribute<'a>(message: FieldReader<'a>, into: &mut Assembler<'a>) -> Res
         None => Ok((key, DecodedAttribute::Other(nested::JSON_NULL.to_owned()))),
     });
     match read {
-        Ok((key, value)) => into.attribute(key, &value),
+        Ok((key, value)) => into.add_attribute(key, &value),
         Err(ProtobufError::NotText(_)) => into.mark_invalid_attribute(),
         Err(error) => return Err(error),
     }
@@ -335,10 +340,10 @@ fn read_nested(field: Field<'_>, depth: usize) -> Result<String, ProtobufError> 
         (None, _) | (_, None) => Ok(nested::JSON_NULL.to_owned()),
     };
     Ok(match field.number {
-        1 => nested::text(field.text()?),
+        1 => nested::encode_text(field.text()?),
         2 => (field.varint()? != 0).to_string(),
         3 => field.varint()?.cast_signed().to_string(),
-        4 => nested::double(field.double()?),
+        4 => nested::encode_double(field.double()?),
         5 => {
             let (mut list, mut values) = (field.message()?, Vec::new());
             while let Some(field) = list.next()? {
@@ -346,7 +351,7 @@ fn read_nested(field: Field<'_>, depth: usize) -> Result<String, ProtobufError> 
                     values.push(nested_value(Some(field.message()?))?);
                 }
             }
-            nested::list(&values)
+            nested::encode_list(&values)
         }
         6 => {
             let (mut map, mut entries) = (field.message()?, BTreeMap::new());
@@ -356,8 +361,8 @@ fn read_nested(field: Field<'_>, depth: usize) -> Result<String, ProtobufError> 
                     entries.insert(key, nested_value(value)?);
                 }
             }
-            nested::map(&entries)
+            nested::encode_map(&entries)
         }
-        _ => nested::bytes(field.bytes()?),
+        _ => nested::encode_bytes(field.bytes()?),
     })
 }

@@ -52,7 +52,7 @@ pub fn rewrite(
 ) -> Result<Vec<u8>, DecodeError> {
     let format = OtlpFormat::of_content_type(content_type)?;
     let plain = decompress(body, Encoding::of_header(content_encoding)?, MAX_DECOMPRESSED_BYTES)?;
-    let malformed = |why: String| DecodeError::Malformed { expected: format.expected(), why };
+    let malformed = |why: String| DecodeError::Malformed { expected: format.describe_expected_body(), why };
     match format {
         OtlpFormat::Protobuf => {
             let mut request =

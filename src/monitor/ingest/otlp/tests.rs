@@ -27,7 +27,7 @@ fn metrics(metrics: &serde_json::Value) -> Vec<u8> {
     serde_json::json!({"resourceMetrics": groups}).to_string().into_bytes()
 }
 
-fn only_sum(point: &serde_json::Value) -> Vec<u8> {
+fn single_sum_body(point: &serde_json::Value) -> Vec<u8> {
     let sum = serde_json::json!({"dataPoints": [point], "aggregationTemporality": 2, "isMonotonic": true});
     metrics(&serde_json::json!([{"name": "runs", "unit": "1", "sum": sum}]))
 }
@@ -37,10 +37,10 @@ fn decode_both_formats(body: &[u8]) -> [Batch; 2] {
     let reference: ExportMetricsServiceRequest =
         serde_json::from_slice(body).expect("the reference reads it");
     let protobuf = decode(&reference.encode_to_vec(), PROTOBUF, None).expect("the body is well-formed");
-    [decoded(body), protobuf]
+    [decode_valid_body(body), protobuf]
 }
 
-fn decoded(body: &[u8]) -> Batch {
+fn decode_valid_body(body: &[u8]) -> Batch {
     decode(body, JSON, None).expect("the body is well-formed")
 }
 
@@ -60,7 +60,7 @@ fn a_series_identity_omits_process_attributes() {
     let point = serde_json::json!({
         "attributes": attributes, "startTimeUnixNano": "5", "timeUnixNano": 9, "asInt": "12",
     });
-    let batch = decoded(&only_sum(&point));
+    let batch = decode_valid_body(&single_sum_body(&point));
     let [pool, eager, cpu, share, nodes] = [
         ("pool", AttributeValue::Text("extract".to_owned())),
         ("eager", AttributeValue::Bool(false)),
@@ -93,7 +93,7 @@ fn an_invalid_point_is_rejected_with_a_reason() {
     let with = |field: &str, value: serde_json::Value| {
         let mut point = good.clone();
         point[field] = value;
-        only_sum(&point)
+        single_sum_body(&point)
     };
     let many: Vec<_> = (0..65).map(|n| serde_json::json!({"key": n.to_string()})).collect();
     let long = serde_json::json!([{"key": "k", "value": {"stringValue": "x".repeat(5_000)}}]);
@@ -154,7 +154,7 @@ fn an_invalid_point_is_rejected_with_a_reason() {
         ),
     ];
     for (body, reason) in table {
-        let batch = decoded(&body);
+        let batch = decode_valid_body(&body);
         let text = String::from_utf8_lossy(&body);
         assert_eq!(batch.refused(), &BTreeMap::from([(reason, 1)]), "{text}");
         assert!(batch.is_empty(), "{text}");
@@ -168,7 +168,7 @@ fn enum_names_and_quoted_numbers_are_accepted() {
         let data = serde_json::json!({"dataPoints": [point], "aggregationTemporality": temporality});
         let body = metrics(&serde_json::json!([{"name": "h", "exponentialHistogram": data}]));
         let amount = Amount::new(Quantity::from_i64(2), Quantity::from_i64(3));
-        let batch = decoded(&body);
+        let batch = decode_valid_body(&body);
         let measures: Vec<_> = batch.points().map(|point| point.sample.measure.clone()).collect();
         assert_eq!(measures, [SampleValue::Growth(Temporality::Cumulative, amount)]);
     }
@@ -185,7 +185,7 @@ fn protobuf_and_json_decode_to_the_same_points() {
         let batch = decode(&request.body, PROTOBUF, None).expect("the engine's bodies are well-formed");
         let reference = ExportMetricsServiceRequest::decode(&*request.body).expect("the reference reads it");
         let json = serde_json::to_vec(&reference).expect("the reference writes it");
-        assert_eq!(points(&batch), points(&decoded(&json)), "request {}", request.n);
+        assert_eq!(points(&batch), points(&decode_valid_body(&json)), "request {}", request.n);
         assert!(!batch.is_empty(), "request {}", request.n);
     }
 }
@@ -202,7 +202,7 @@ fn a_malformed_or_oversized_body_is_rejected_entirely() {
         encoder.write_all(bytes).expect("memory can be written");
         encoder.finish().expect("memory can be written")
     };
-    let body = only_sum(&serde_json::json!({"timeUnixNano": 9, "asInt": 1}));
+    let body = single_sum_body(&serde_json::json!({"timeUnixNano": 9, "asInt": 1}));
     let two_members = [gzip(&body[..20]), gzip(&body[20..])].concat();
     for (encoding, bytes) in [
         (None, body.clone()),
@@ -346,7 +346,7 @@ fn a_summary_is_a_distribution_and_a_gauge_for_each_quantile() {
     without.as_object_mut().expect("the point is an object").remove("sum");
     for batch in decode_both_formats(&single_point_body("summary", &zeros))
         .into_iter()
-        .chain([decoded(&single_point_body("summary", &without))])
+        .chain([decode_valid_body(&single_point_body("summary", &without))])
     {
         assert_eq!((points(&batch).len(), batch.refused().len()), (3, 0));
     }
@@ -354,10 +354,10 @@ fn a_summary_is_a_distribution_and_a_gauge_for_each_quantile() {
     // point.
     let mut unknown = point.clone();
     unknown["quantileValues"][0]["value"] = "NaN".into();
-    assert_eq!(decoded(&single_point_body("summary", &unknown)).points().count(), 2);
+    assert_eq!(decode_valid_body(&single_point_body("summary", &unknown)).points().count(), 2);
     let mut infinite = point;
     infinite["quantileValues"][1]["value"] = "Infinity".into();
-    let batch = decoded(&single_point_body("summary", &infinite));
+    let batch = decode_valid_body(&single_point_body("summary", &infinite));
     assert!(batch.is_empty());
     assert_eq!(batch.refused(), &BTreeMap::from([(RefusalReason::NotFinite, 1)]));
 }
@@ -369,7 +369,7 @@ fn a_small_body_cannot_cause_large_allocations() {
         let gauge = r#"{"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"name":"m","gauge":{"dataPoints":["#;
         format!("{gauge}{points}]}}}}]}}]}}]}}").into_bytes()
     };
-    assert_eq!(decoded(&points("[],[]")).refused(), &BTreeMap::from([(RefusalReason::NoTime, 2)]));
+    assert_eq!(decode_valid_body(&points("[],[]")).refused(), &BTreeMap::from([(RefusalReason::NoTime, 2)]));
     let error = decode(&points(&format!("{}[]", "[],".repeat(600_000))), JSON, None).expect_err("too many");
     assert!(error.to_string().contains("more than 500000 objects and lists"), "{error}");
 
@@ -432,7 +432,7 @@ fn a_series_identity_ignores_process_ids_run_ids_and_attribute_order() {
         serde_json::json!({"resourceMetrics": [group]}).to_string().into_bytes()
     };
     let bare = [("service.name", "unknown_service:python"), ("zone", "z")];
-    let identity = |body: &[u8]| points(&decoded(body))[0].0.clone();
+    let identity = |body: &[u8]| points(&decode_valid_body(body))[0].0.clone();
     let expected = identity(&body(&bare, &[("a", "1"), ("b", "2")]));
     for named in ["service.instance.id", "prefect.flow-run.id", "prefect.flow-run.name", "process.pid"] {
         let resource = [("zone", "z"), (named, "7f"), ("service.name", "unknown_service:python")];
@@ -451,7 +451,7 @@ fn points_beyond_the_request_limits_are_rejected_individually() {
         let body = format!(
             r#"{{"resourceMetrics":[{{"resource":{resource},"scopeMetrics":[{{"metrics":[{{"name":"m","gauge":{{"dataPoints":[{points}]}}}}]}}]}}]}}"#
         );
-        let batch = decoded(body.as_bytes());
+        let batch = decode_valid_body(body.as_bytes());
         let refused = batch.refused().get(&RefusalReason::TooManyPoints).copied().unwrap_or_default();
         assert_eq!(batch.len() as u64 + refused, all as u64);
         assert!(refused > 0 && batch.len() <= quorate_monitor::MAX_POINTS);
@@ -527,7 +527,8 @@ fn a_protobuf_body_without_points_is_refused_with_its_unknown_field() {
 #[test]
 fn a_point_without_a_value_is_refused_with_its_unknown_key() {
     let point = serde_json::json!({"timeUnixNano": 9, "as_double": 1});
-    let batch = decoded(&metrics(&serde_json::json!([{"name": "m", "gauge": {"dataPoints": [point]}}])));
+    let batch =
+        decode_valid_body(&metrics(&serde_json::json!([{"name": "m", "gauge": {"dataPoints": [point]}}])));
     let text = &batch.examples()[&RefusalReason::NoValue].text;
     assert!(text.ends_with("metrics[0].gauge.dataPoints[0] is unknown; did you mean asDouble?"), "{text}");
 }
@@ -536,7 +537,7 @@ fn a_point_without_a_value_is_refused_with_its_unknown_key() {
 fn unknown_fields_beside_points_and_valid_bodies_without_points_are_accepted() {
     let no_points = serde_json::json!([{"name": "m", "unit": "1", "gauge": {"dataPoints": []}}]);
     for body in [b"{}".to_vec(), metrics(&serde_json::json!([])), metrics(&no_points)] {
-        assert!(decoded(&body).is_empty());
+        assert!(decode_valid_body(&body).is_empty());
     }
     for batch in decode_both_formats(&metrics(&no_points)) {
         assert!(batch.is_empty());
@@ -544,8 +545,8 @@ fn unknown_fields_beside_points_and_valid_bodies_without_points_are_accepted() {
     let with_extra = |point: serde_json::Value| {
         metrics(&serde_json::json!([{"name": "m", "extra": 1, "gauge": {"dataPoints": [point]}}]))
     };
-    assert_eq!(decoded(&with_extra(serde_json::json!({"timeUnixNano": 9, "asInt": 1}))).len(), 1);
-    let refused = decoded(&with_extra(serde_json::json!({"asInt": 1})));
+    assert_eq!(decode_valid_body(&with_extra(serde_json::json!({"timeUnixNano": 9, "asInt": 1}))).len(), 1);
+    let refused = decode_valid_body(&with_extra(serde_json::json!({"asInt": 1})));
     assert_eq!(refused.refused(), &BTreeMap::from([(RefusalReason::NoTime, 1)]));
     let body = [nest(&[1, 2, 2, 5, 1], &[]), nest(&[1, 1_000], &[])].concat();
     assert_eq!(decode(&body, PROTOBUF, None).map(|batch| batch.refused().len()), Ok(1));
@@ -598,7 +599,7 @@ fn a_malformed_min_or_max_counts_as_absent() {
         "bucketCounts": ["0", "4", "0"], "explicitBounds": [4.0, 8.0],
     });
     let template = String::from_utf8(delta_histogram("histogram", &point)).expect("JSON is UTF-8");
-    let range = |value: &str| p90_range(&decoded(template.replace(r#""@""#, value).as_bytes()));
+    let range = |value: &str| p90_range(&decode_valid_body(template.replace(r#""@""#, value).as_bytes()));
     for value in ["null", "true", "[5]", r#"{"a":5}"#, r#""NaN""#, r#""-Infinity""#, r#""\ud800""#, "1e999"] {
         let above_four = Quantity::from_i64(4).plus(Quantity::from_nanos(1));
         assert_eq!(range(value), Some((above_four, Quantity::from_i64(8))), "{value}");

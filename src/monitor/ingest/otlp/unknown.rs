@@ -11,7 +11,7 @@ use serde::{
 use std::fmt;
 
 use crate::body::wire::FieldReader;
-use quorate_runtime::config_file::nearest;
+use quorate_runtime::config_file::closest_name;
 
 /// The maximum length of a searched path. Attribute values can nest without limit, and the search is
 /// recursive.
@@ -156,7 +156,7 @@ impl OtlpMessage {
     /// Returns the closest valid key as a suggestion, or all valid keys if none is close.
     fn suggest(self, key: &str) -> String {
         let keys = || self.fields().iter().map(|(name, ..)| *name);
-        match nearest(key, keys()) {
+        match closest_name(key, keys()) {
             Some(near) => format!("did you mean {near}?"),
             None => format!("the valid keys there are {}", keys().collect::<Vec<_>>().join(", ")),
         }

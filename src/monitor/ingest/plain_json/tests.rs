@@ -32,7 +32,7 @@ fn nanos(millis: u64) -> UnixNanos {
     UnixNanos::new(millis * 1_000_000)
 }
 
-fn growth(temporality: Temporality, value: Quantity) -> SampleValue {
+fn counter_value(temporality: Temporality, value: Quantity) -> SampleValue {
     SampleValue::Growth(temporality, Amount::new(value, Quantity::ZERO))
 }
 
@@ -96,10 +96,18 @@ fn samples_of_each_kind_become_points() {
     let (whole, half) = (Quantity::from_i64, Quantity::from_nanos(12_500_000_000));
     let expected = [
         (key("depth", &attributes), sample(MetricKind::Gauge, 0, 5, SampleValue::Level(half))),
-        (key("runs", &[]), sample(MetricKind::RisingSum, 2, 7, growth(Temporality::Restarting, exact))),
+        (
+            key("runs", &[]),
+            sample(MetricKind::RisingSum, 2, 7, counter_value(Temporality::Restarting, exact)),
+        ),
         (
             key("retries", &[]),
-            sample(MetricKind::RisingSum, 0, 8, growth(Temporality::Delta, Quantity::from_u64(u64::MAX))),
+            sample(
+                MetricKind::RisingSum,
+                0,
+                8,
+                counter_value(Temporality::Delta, Quantity::from_u64(u64::MAX)),
+            ),
         ),
         (key("drift", &[]), sample(MetricKind::Gauge, 0, 9, SampleValue::Level(whole(-4)))),
     ];
@@ -252,7 +260,7 @@ proptest! {
     }
 
     #[test]
-    fn any_text_is_read_or_refused(text in "[\\PC\\n]{0,200}", at in any::<prop::sample::Index>(), new in any::<u8>()) {
+    fn arbitrary_text_is_decoded_or_rejected_without_a_panic(text in "[\\PC\\n]{0,200}", at in any::<prop::sample::Index>(), new in any::<u8>()) {
         prop_assert!(read(&text).is_err() || text.contains("samples"), "accepted text without samples");
         let good = br#"{"source":"s","samples":[{"name":"m","at_ms":1,"value":1,"kind":"gauge","attributes":{"a":"b"}}]}"#;
         let mut changed = good.to_vec();

@@ -32,7 +32,7 @@ struct TypeUsage {
 impl TypeHints {
     /// Collects the hints of all policies, template instances and targets.
     #[must_use]
-    pub fn of(genesis: &Genesis) -> Self {
+    pub fn from_genesis(genesis: &Genesis) -> Self {
         let mut hints = Self::default();
         for indicator in genesis.indicators() {
             match indicator.statistic {

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use prost::Message as _;
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{DecodeContext, MetricTypes, STALE, TypeHints, check_type, decode};
+use super::{DecodeContext, MetricTypes, STALE_MARKER_BITS, TypeHints, check_type, decode};
 use crate::{
     body::{DecodeError, MAX_BODY_BYTES, MAX_DECOMPRESSED_BYTES},
     recording,
@@ -102,7 +102,7 @@ fn body(timeseries: Vec<reference::TimeSeries>) -> Vec<u8> {
     reference::PrompbWriteRequest { timeseries, metadata: Vec::new() }.encode_to_vec()
 }
 
-fn decoded(plain: &[u8]) -> Result<Batch, DecodeError> {
+fn decode_uncompressed(plain: &[u8]) -> Result<Batch, DecodeError> {
     decode(&compress_snappy(plain), Some("snappy"), MAX_DECOMPRESSED_BYTES, &DecodeContext::default())
 }
 
@@ -135,10 +135,10 @@ fn labels_and_names_become_source_attributes_and_kinds() {
     let plain = body(vec![
         series(&runs, &[(7.0, 5), (9.5, 6)]),
         series(&[("__name__", "depth"), ("job", "etl"), ("pool", "p")], &[(-2.5, 7)]),
-        series(&[("__name__", "depth")], &[(f64::from_bits(STALE), 8)]),
+        series(&[("__name__", "depth")], &[(f64::from_bits(STALE_MARKER_BITS), 8)]),
         series(&[("__name__", "wait_bucket"), ("job", "etl"), ("le", "+Inf")], &[(3.0, 9)]),
     ]);
-    let batch = decoded(&plain).expect("it is well-formed");
+    let batch = decode_uncompressed(&plain).expect("it is well-formed");
     let number = |tenths: i128| Quantity::from_nanos(tenths * 100_000_000);
     let runs = key("etl", "runs_total", &[("dag", "load"), ("instance", "a:1")]);
     let expected = [
@@ -187,7 +187,8 @@ fn an_invalid_point_is_rejected_individually_with_a_reason() {
         (native, RefusalReason::UnknownKind, 2),
     ];
     for (wrong, reason, refused) in table {
-        let batch = decoded(&body(vec![wrong, one("good", &[(1.0, 1)])])).expect("it is well-formed");
+        let batch =
+            decode_uncompressed(&body(vec![wrong, one("good", &[(1.0, 1)])])).expect("it is well-formed");
         assert_eq!(batch.refused(), &BTreeMap::from([(reason, refused)]));
         assert_eq!(points(&batch).len(), 1, "{reason}: the valid series is accepted");
     }
@@ -214,7 +215,7 @@ fn metadata_overrides_the_type_implied_by_the_name() {
     ]);
     let types = MetricTypes::default();
     let kinds = |rules, types: &MetricTypes| {
-        let context = DecodeContext { rules, types: types.of(None), hints: Arc::default() };
+        let context = DecodeContext { rules, types: types.declared_by(None), hints: Arc::default() };
         let decoded =
             |plain| decode(&compress_snappy(plain), Some("snappy"), MAX_DECOMPRESSED_BYTES, &context);
         types.learn(None, &decoded(&metadata).expect("it is well-formed").metric_types);
@@ -256,9 +257,9 @@ fn policy_reading(source: Option<&str>, name: &str, statistic: Statistic) -> Pol
 }
 
 fn context_with(policies: Vec<Policy>, targets: Vec<Target>) -> DecodeContext {
-    let parameters = Parameters::default_times(Rules::NEWEST, Millis::from_secs(10));
+    let parameters = Parameters::defaults_for_rules(Rules::NEWEST, Millis::from_secs(10));
     let genesis = Genesis { policies, ..Genesis::new(Rules::NEWEST, parameters, targets, Vec::new()) };
-    DecodeContext { hints: Arc::new(TypeHints::of(&genesis)), ..DecodeContext::default() }
+    DecodeContext { hints: Arc::new(TypeHints::from_genesis(&genesis)), ..DecodeContext::default() }
 }
 
 /// Returns whether a series with these labels is decoded as a counter.
@@ -336,7 +337,7 @@ fn a_declared_type_outranks_the_policies() {
 
     let types = MetricTypes::default();
     types.learn(None, &[("runs_total".to_owned(), true)]);
-    let context = DecodeContext { types: types.of(None), ..context };
+    let context = DecodeContext { types: types.declared_by(None), ..context };
     assert!(is_counter(&context, &[name], Vec::new()), "earlier metadata that agrees with the name");
     let gauge = [name, ("__type__", "gauge")];
     assert!(!is_counter(&context, &gauge, Vec::new()));
@@ -370,7 +371,7 @@ fn collector_and_vector_requests_give_correct_totals() {
         let timeseries = vec![
             reference::TimeSeries { exemplars, ..bucket },
             series(&[("__name__", "target_info"), ("host_name", "a"), instance, job], &[(1.0, time)]),
-            series(&[("__name__", "gone"), instance, job], &[(f64::from_bits(STALE), time)]),
+            series(&[("__name__", "gone"), instance, job], &[(f64::from_bits(STALE_MARKER_BITS), time)]),
             series(&[("__name__", "jobs_total"), instance, job, ("state", "done")], &[(value, time)]),
         ];
         reference::PrompbWriteRequest { timeseries, metadata: Vec::new() }
@@ -380,8 +381,10 @@ fn collector_and_vector_requests_give_correct_totals() {
 
     let mut monitor = monitor_since(UnixMillis::new(0));
     for request in [vector(10), collector(10), about, vector(13), collector(13)] {
-        let taken = monitor
-            .ingest(&decoded(&request.encode_to_vec()).expect("it is well-formed"), UnixMillis::new(0));
+        let taken = monitor.ingest(
+            &decode_uncompressed(&request.encode_to_vec()).expect("it is well-formed"),
+            UnixMillis::new(0),
+        );
         assert!(taken.rejected.is_empty(), "{:?}", taken.rejected);
     }
     let closed = monitor.close(WindowIndex::new(0)).expect("it is open").summary.series;
@@ -410,7 +413,7 @@ fn labels_are_validated_as_in_prometheus() {
     };
     let own = key("etl", "m", &[("a", "1"), ("b", "2")]);
     let taken = flawed(&[("b", "2"), ("empty", ""), ("job", "etl"), ("__name__", "m"), ("a", "1")]);
-    assert_eq!(points(&decoded(&taken).expect("it is well-formed"))[0].0, own);
+    assert_eq!(points(&decode_uncompressed(&taken).expect("it is well-formed"))[0].0, own);
     let mut not_text = flawed(&[("__name__", "m"), ("a", "12")]);
     let index = not_text.windows(2).position(|two| two == b"12").expect("it is there");
     not_text[index] = 0xff;
@@ -419,7 +422,7 @@ fn labels_are_validated_as_in_prometheus() {
         flawed(&[("__name__", "m"), ("", "1")]),
         not_text,
     ] {
-        let batch = decoded(&refused).expect("only one series is invalid");
+        let batch = decode_uncompressed(&refused).expect("only one series is invalid");
         assert_eq!(batch.refused(), &BTreeMap::from([(RefusalReason::BadAttribute, 1)]));
         assert_eq!(points(&batch).len(), 1, "the valid series is accepted");
     }
@@ -430,7 +433,7 @@ fn the_label_fast_path_matches_the_general_path_for_any_changed_byte() {
     let read = |series: &[u8]| {
         let mut plain = Vec::new();
         prost::encoding::bytes::encode(1, &series.to_vec(), &mut plain);
-        decoded(&plain).ok().map(|batch| (points(&batch), batch.refused().clone()))
+        decode_uncompressed(&plain).ok().map(|batch| (points(&batch), batch.refused().clone()))
     };
     // An unknown field in front turns the fast path off.
     let compare =
@@ -482,7 +485,7 @@ fn a_malformed_body_is_rejected_with_offset_reason_and_expected_format() {
                 .to_owned(),
         ),
     ];
-    let reported = |plain: &[u8]| decoded(plain).expect_err("it is wrong").to_string();
+    let reported = |plain: &[u8]| decode_uncompressed(plain).expect_err("it is wrong").to_string();
     let (got, expected): (Vec<String>, Vec<String>) = table
         .into_iter()
         .map(|(plain, expected)| {
@@ -623,7 +626,7 @@ fn any_series() -> impl Strategy<Value = (BTreeMap<String, String>, Vec<(f64, i6
     let labels = proptest::collection::btree_map("[a-z]{1,4}", "[a-zA-Z0-9 é]{1,6}", 0..6);
     let value = prop_oneof![
         4 => -1e6_f64..1e6,
-        1 => Just(f64::from_bits(STALE)),
+        1 => Just(f64::from_bits(STALE_MARKER_BITS)),
         1 => Just(f64::NAN),
         1 => Just(f64::INFINITY),
         1 => any::<f64>(),
@@ -686,24 +689,24 @@ proptest! {
                 expected.push((key(source, name, &attributes), sample));
             }
         }
-        let batch = decoded(&plain).expect("the reference encoder's output is well-formed");
+        let batch = decode_uncompressed(&plain).expect("the reference encoder's output is well-formed");
         prop_assert_eq!(points(&batch), expected);
         prop_assert_eq!(batch.refused().values().sum::<u64>(), refused);
     }
 
     #[test]
-    fn any_bytes_are_read_or_refused(
+    fn arbitrary_bytes_are_decoded_or_rejected_without_a_panic(
         bytes in proptest::collection::vec(any::<u8>(), 0..200),
         at in any::<prop::sample::Index>(),
         new in any::<u8>(),
     ) {
         let _ = decode(&bytes, Some("snappy"), MAX_DECOMPRESSED_BYTES, &DecodeContext::default());
-        let _ = decoded(&bytes);
+        let _ = decode_uncompressed(&bytes);
         let labels = [("__name__", "m_total"), ("dag", "load"), ("job", "etl")];
         let mut plain = body(vec![series(&labels, &[(1.0, 5)]); 2]);
         let at = at.index(plain.len());
         let old = std::mem::replace(&mut plain[at], new);
-        match decoded(&plain) {
+        match decode_uncompressed(&plain) {
             // A changed tag can turn each of the six labels into a sample, but cannot add a field.
             Ok(batch) => prop_assert!(points(&batch).len() <= 8, "more points than the body has fields"),
             Err(error) => prop_assert_ne!(new, old, "the unchanged body was refused: {}", error),

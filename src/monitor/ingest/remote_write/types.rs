@@ -63,7 +63,7 @@ pub(crate) struct MetricTypes(Arc<Mutex<BTreeMap<Option<AllowedSources>, Arc<Dec
 
 impl MetricTypes {
     /// Returns the types that a client has declared.
-    pub(crate) fn of(&self, client: Option<&AllowedSources>) -> Arc<DeclaredTypes> {
+    pub(crate) fn declared_by(&self, client: Option<&AllowedSources>) -> Arc<DeclaredTypes> {
         // The sets are valid after every single change, so a poisoned lock is harmless.
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.get(&client.cloned()).cloned().unwrap_or_default()
@@ -76,7 +76,7 @@ impl MetricTypes {
         }
         // Filter and limit the changes before locking, because every request needs the lock.
         let changes: Vec<_> = {
-            let known = self.of(client);
+            let known = self.declared_by(client);
             declared
                 .iter()
                 .filter(|(name, rises)| known.would_change(name, *rises))
@@ -104,7 +104,7 @@ mod tests {
         let types = MetricTypes::default();
         let client =
             AllowedSources(std::sync::Arc::new([SourceId::new("etl").expect("a valid name")].into()));
-        let rises = |client, name| types.of(client).is_counter(name, false);
+        let rises = |client, name| types.declared_by(client).is_counter(name, false);
         assert!(!rises(None, "runs") && rises(None, "open_total"));
         types.learn(None, &[("runs".to_owned(), true), ("open_total".to_owned(), false)]);
         assert!(rises(None, "runs") && !rises(None, "open_total"));
@@ -113,7 +113,7 @@ mod tests {
         assert!(!rises(None, "runs"));
         let many: Vec<_> = (0..=MAX_NAMES).map(|n| (format!("m{n}"), true)).collect();
         types.learn(None, &many);
-        assert_eq!(types.of(None).exceptions.len(), MAX_NAMES);
+        assert_eq!(types.declared_by(None).exceptions.len(), MAX_NAMES);
     }
 
     #[test]
@@ -122,7 +122,7 @@ mod tests {
         let many: Vec<_> = (0..=MAX_NAMES).map(|n| (format!("m{n}"), false)).collect();
         types.learn(None, &many);
         types.learn(None, &[("runs".to_owned(), true)]);
-        assert_eq!(types.of(None).confirmed.len(), MAX_NAMES);
-        assert!(types.of(None).is_counter("runs", false));
+        assert_eq!(types.declared_by(None).confirmed.len(), MAX_NAMES);
+        assert!(types.declared_by(None).is_counter("runs", false));
     }
 }

@@ -7,25 +7,29 @@ use super::*;
 #[test]
 fn slots_stay_within_the_bounds_and_the_largest_step() {
     let rows = [
-        (3, ActionKind::AddSlots(3), fired(slots(3), slots(6), None)),
-        (8, ActionKind::AddSlots(3), fired(slots(8), slots(10), Some(ChangeLimit::Bounds))),
-        (3, ActionKind::AddSlots(5), fired(slots(3), slots(7), Some(ChangeLimit::TargetStep))),
-        (3, ActionKind::AddSlots(-5), fired(slots(3), slots(2), Some(ChangeLimit::Bounds))),
-        (9, ActionKind::AddSlots(i32::MIN), fired(slots(9), slots(5), Some(ChangeLimit::TargetStep))),
-        (10, ActionKind::AddSlots(3), held(HoldReason::Noop)),
-        (3, ActionKind::SetSlots(3), held(HoldReason::Noop)),
-        (3, ActionKind::SetSlots(5), fired(slots(3), slots(5), None)),
-        (3, ActionKind::SetSlots(9), fired(slots(3), slots(7), Some(ChangeLimit::TargetStep))),
-        (10, ActionKind::SetSlots(u32::MAX), held(HoldReason::Noop)),
-        (11, ActionKind::AddSlots(-3), held(HoldReason::OutOfBounds)),
-        (1, ActionKind::AddSlots(3), held(HoldReason::OutOfBounds)),
-        (3, ActionKind::Pause, held(HoldReason::WrongKind)),
-        (3, ActionKind::Resume, held(HoldReason::WrongKind)),
+        (3, ActionKind::AddSlots(3), fired_decision(slots(3), slots(6), None)),
+        (8, ActionKind::AddSlots(3), fired_decision(slots(8), slots(10), Some(ChangeLimit::Bounds))),
+        (3, ActionKind::AddSlots(5), fired_decision(slots(3), slots(7), Some(ChangeLimit::TargetStep))),
+        (3, ActionKind::AddSlots(-5), fired_decision(slots(3), slots(2), Some(ChangeLimit::Bounds))),
+        (
+            9,
+            ActionKind::AddSlots(i32::MIN),
+            fired_decision(slots(9), slots(5), Some(ChangeLimit::TargetStep)),
+        ),
+        (10, ActionKind::AddSlots(3), held_decision(HoldReason::Noop)),
+        (3, ActionKind::SetSlots(3), held_decision(HoldReason::Noop)),
+        (3, ActionKind::SetSlots(5), fired_decision(slots(3), slots(5), None)),
+        (3, ActionKind::SetSlots(9), fired_decision(slots(3), slots(7), Some(ChangeLimit::TargetStep))),
+        (10, ActionKind::SetSlots(u32::MAX), held_decision(HoldReason::Noop)),
+        (11, ActionKind::AddSlots(-3), held_decision(HoldReason::OutOfBounds)),
+        (1, ActionKind::AddSlots(3), held_decision(HoldReason::OutOfBounds)),
+        (3, ActionKind::Pause, held_decision(HoldReason::WrongKind)),
+        (3, ActionKind::Resume, held_decision(HoldReason::WrongKind)),
     ];
     for (present, change, expected) in rows {
         let genesis = genesis(vec![target("pool", POOL)], vec![policy("backlog", "pool", change)]);
         let mut snapshot = snapshot(&genesis);
-        in_state(slots(present))(&mut snapshot);
+        with_targets_in_state(slots(present))(&mut snapshot);
         let planned = plan(&snapshot, &[finding("backlog", Symptom::Threshold)]);
         assert_eq!(decisions(planned), [expected], "{present} slots, {change:?}");
     }
@@ -36,19 +40,19 @@ fn slots_stay_within_the_bounds_and_the_largest_step() {
 #[test]
 fn a_pool_is_scaled_only_to_the_nearest_end_of_the_capacity_interval() {
     let rows = [
-        (3, (5, 8), fired(slots(3), slots(5), None)),
-        (6, (5, 8), held(HoldReason::Noop)),
-        (8, (5, 8), held(HoldReason::Noop)),
-        (9, (5, 8), fired(slots(9), slots(8), None)),
-        (3, (9, 9), fired(slots(3), slots(7), Some(ChangeLimit::TargetStep))),
-        (9, (0, 1), fired(slots(9), slots(5), Some(ChangeLimit::TargetStep))),
-        (4, (0, 0), fired(slots(4), slots(2), Some(ChangeLimit::Bounds))),
-        (10, (1_000_000, 1_000_000), held(HoldReason::Noop)),
+        (3, (5, 8), fired_decision(slots(3), slots(5), None)),
+        (6, (5, 8), held_decision(HoldReason::Noop)),
+        (8, (5, 8), held_decision(HoldReason::Noop)),
+        (9, (5, 8), fired_decision(slots(9), slots(8), None)),
+        (3, (9, 9), fired_decision(slots(3), slots(7), Some(ChangeLimit::TargetStep))),
+        (9, (0, 1), fired_decision(slots(9), slots(5), Some(ChangeLimit::TargetStep))),
+        (4, (0, 0), fired_decision(slots(4), slots(2), Some(ChangeLimit::Bounds))),
+        (10, (1_000_000, 1_000_000), held_decision(HoldReason::Noop)),
     ];
     for (present, (low, high), expected) in rows {
         let genesis = genesis(vec![target("pool", POOL)], vec![policy("load", "pool", ActionKind::Scale)]);
         let mut snapshot = snapshot(&genesis);
-        in_state(slots(present))(&mut snapshot);
+        with_targets_in_state(slots(present))(&mut snapshot);
         let [low, high] = [low, high].map(Quantity::from_i64);
         let observed = Some(Interval { low, median: low, high });
         let asked = Finding { observed, ..finding("load", Symptom::Capacity) };
@@ -62,17 +66,17 @@ fn a_pool_is_scaled_only_to_the_nearest_end_of_the_capacity_interval() {
 fn a_switch_is_paused_and_resumed() {
     let (paused, running) = (DesiredState::Paused {}, DesiredState::Running {});
     let rows = [
-        (running, ActionKind::Pause, fired(running, paused, None)),
-        (paused, ActionKind::Pause, held(HoldReason::Noop)),
-        (paused, ActionKind::Resume, fired(paused, running, None)),
-        (running, ActionKind::Resume, held(HoldReason::Noop)),
-        (running, ActionKind::AddSlots(1), held(HoldReason::WrongKind)),
-        (slots(1), ActionKind::Pause, held(HoldReason::WrongKind)),
+        (running, ActionKind::Pause, fired_decision(running, paused, None)),
+        (paused, ActionKind::Pause, held_decision(HoldReason::Noop)),
+        (paused, ActionKind::Resume, fired_decision(paused, running, None)),
+        (running, ActionKind::Resume, held_decision(HoldReason::Noop)),
+        (running, ActionKind::AddSlots(1), held_decision(HoldReason::WrongKind)),
+        (slots(1), ActionKind::Pause, held_decision(HoldReason::WrongKind)),
     ];
     for (present, change, expected) in rows {
         let genesis = genesis(vec![target("pool", SWITCH)], vec![policy("backlog", "pool", change)]);
         let mut snapshot = snapshot(&genesis);
-        in_state(present)(&mut snapshot);
+        with_targets_in_state(present)(&mut snapshot);
         let planned = plan(&snapshot, &[finding("backlog", Symptom::Threshold)]);
         assert_eq!(decisions(planned), [expected], "{present}, {change:?}");
     }
@@ -85,33 +89,50 @@ fn a_number_keeps_to_its_bounds_steps_and_controls_like_slots() {
     let acting = PolicyControls::ACTING;
     let up_per_hour = |most| DirectionLimits { slots_per_hour: Some(most), ..DirectionLimits::OPEN };
     let rows = [
-        (3, ActionKind::AddSlots(3), acting, fired(number(3), number(6), None)),
-        (8, ActionKind::AddSlots(3), acting, fired(number(8), number(10), Some(ChangeLimit::Bounds))),
-        (9, ActionKind::SetSlots(2), acting, fired(number(9), number(5), Some(ChangeLimit::TargetStep))),
-        (3, ActionKind::SetSlots(3), acting, held(HoldReason::Noop)),
-        (11, ActionKind::AddSlots(-1), acting, held(HoldReason::OutOfBounds)),
+        (3, ActionKind::AddSlots(3), acting, fired_decision(number(3), number(6), None)),
+        (
+            8,
+            ActionKind::AddSlots(3),
+            acting,
+            fired_decision(number(8), number(10), Some(ChangeLimit::Bounds)),
+        ),
+        (
+            9,
+            ActionKind::SetSlots(2),
+            acting,
+            fired_decision(number(9), number(5), Some(ChangeLimit::TargetStep)),
+        ),
+        (3, ActionKind::SetSlots(3), acting, held_decision(HoldReason::Noop)),
+        (11, ActionKind::AddSlots(-1), acting, held_decision(HoldReason::OutOfBounds)),
         (
             3,
             ActionKind::AddSlots(3),
             PolicyControls { max_step: Some(1), ..acting },
-            fired(number(3), number(4), Some(ChangeLimit::PolicyStep)),
+            fired_decision(number(3), number(4), Some(ChangeLimit::PolicyStep)),
         ),
-        (3, ActionKind::AddSlots(3), PolicyControls { up: PAUSED, ..acting }, held(HoldReason::UpPaused)),
+        (
+            3,
+            ActionKind::AddSlots(3),
+            PolicyControls { up: PAUSED, ..acting },
+            held_decision(HoldReason::UpPaused),
+        ),
         (
             3,
             ActionKind::AddSlots(3),
             PolicyControls { up: up_per_hour(2), ..acting },
-            fired(number(3), number(5), Some(ChangeLimit::SlotsPerHour)),
+            fired_decision(number(3), number(5), Some(ChangeLimit::SlotsPerHour)),
         ),
-        (3, ActionKind::AddSlots(1), with_dead_band(2), held(HoldReason::DeadBand { slots: 2 })),
-        (3, ActionKind::Scale, acting, held(HoldReason::WrongKind)),
+        (3, ActionKind::AddSlots(1), with_dead_band(2), held_decision(HoldReason::DeadBand { slots: 2 })),
+        (3, ActionKind::Scale, acting, held_decision(HoldReason::WrongKind)),
     ];
     for (present, change, controls, expected) in rows {
-        let mut genesis =
-            genesis(vec![target("pool", testing::number())], vec![policy("busy", "pool", change)]);
+        let mut genesis = genesis(
+            vec![target("pool", testing::number_target_kind())],
+            vec![policy("busy", "pool", change)],
+        );
         genesis.policies[0].action.as_mut().expect("it acts").controls = controls;
         let mut snapshot = snapshot(&genesis);
-        in_state(number(present))(&mut snapshot);
+        with_targets_in_state(number(present))(&mut snapshot);
         let planned = plan(&snapshot, &[finding("busy", Symptom::Threshold)]);
         assert_eq!(decisions(planned), [expected], "{present}, {change:?}");
     }
@@ -121,24 +142,24 @@ fn a_number_keeps_to_its_bounds_steps_and_controls_like_slots() {
 fn a_named_version_is_chosen_and_rolled_back_to_the_previous_one() {
     let chosen = |choice| DesiredState::Chosen { choice: name(choice) };
     let genesis = genesis(
-        vec![target("pool", versions())],
+        vec![target("pool", version_choice_kind())],
         vec![policy("errors", "pool", ActionKind::Choose(name("v11")))],
     );
     let rows = [
-        ("v12", fired(chosen("v12"), chosen("v11"), None)),
-        ("v11", held(HoldReason::Noop)),
-        ("v13", held(HoldReason::OutOfBounds)),
+        ("v12", fired_decision(chosen("v12"), chosen("v11"), None)),
+        ("v11", held_decision(HoldReason::Noop)),
+        ("v13", held_decision(HoldReason::OutOfBounds)),
     ];
     for (present, expected) in rows {
         let mut snapshot = snapshot(&genesis);
-        in_state(chosen(present))(&mut snapshot);
+        with_targets_in_state(chosen(present))(&mut snapshot);
         let planned = plan(&snapshot, &[finding("errors", Symptom::Threshold)]);
         assert!(planned.plans.iter().all(|plan| plan.rollback == chosen("v12")));
         assert_eq!(decisions(planned), [expected], "{present}");
     }
     let mut snapshot = snapshot(&genesis);
-    in_state(chosen("v11"))(&mut snapshot);
-    has_failed(chosen("v11"), chosen("v12"))(&mut snapshot);
+    with_targets_in_state(chosen("v11"))(&mut snapshot);
+    mark_plan_as_failed(chosen("v11"), chosen("v12"))(&mut snapshot);
     let took_back = PolicyDecision::TookBack { target: id("pool"), from: chosen("v11"), to: chosen("v12") };
     assert_eq!(decisions(plan(&snapshot, &[])), [took_back]);
 }
@@ -172,7 +193,10 @@ fn each_symptom_is_notified_once_regardless_of_other_notifications() {
             state.state = desired[0];
             state.records.entry(policy.to_string()).or_default().told = Some(*since);
         } else {
-            assert_eq!(decisions(planned), [held(HoldReason::Told), held(HoldReason::Told)]);
+            assert_eq!(
+                decisions(planned),
+                [held_decision(HoldReason::Told), held_decision(HoldReason::Told)]
+            );
         }
     }
 }
@@ -181,7 +205,7 @@ fn each_symptom_is_notified_once_regardless_of_other_notifications() {
 /// a quarter, in whole 10 s windows.
 #[test]
 fn cooldowns_are_extended_by_jitter_derived_from_the_newest_plan() {
-    let genesis = backlog();
+    let genesis = backlog_genesis();
     for (parts, by, secs, until_ms) in [
         (0, "other", 59, 60_000),
         (170, "other", 59, 60_000),
@@ -193,7 +217,7 @@ fn cooldowns_are_extended_by_jitter_derived_from_the_newest_plan() {
         let logged_at = NOW.minus(Millis::from_secs(secs));
         for state in snapshot.targets.values_mut() {
             state.newest_plan = testing::plan_digest_with_jitter(&id("pool"), parts);
-            state.recent_plans = vec![recent(logged_at, by, (slots(3), slots(3)))];
+            state.recent_plans = vec![recent_plan(logged_at, by, (slots(3), slots(3)))];
         }
         let until = logged_at.plus(Millis::new(until_ms));
         let rests = if by == "other" {
@@ -202,10 +226,10 @@ fn cooldowns_are_extended_by_jitter_derived_from_the_newest_plan() {
             HoldReason::PolicyCooldown { until }
         };
         let findings = [finding("backlog", Symptom::Threshold)];
-        assert_eq!(decisions(plan(&snapshot, &findings)), [held(rests)], "{parts} parts, {by}");
+        assert_eq!(decisions(plan(&snapshot, &findings)), [held_decision(rests)], "{parts} parts, {by}");
         snapshot.now = until;
         let planned = plan(&snapshot, &findings);
-        assert_eq!(decisions(planned), [fired(slots(3), slots(6), None)], "{parts} parts, {by}");
+        assert_eq!(decisions(planned), [fired_decision(slots(3), slots(6), None)], "{parts} parts, {by}");
     }
 }
 
@@ -216,16 +240,16 @@ fn a_retry_covers_the_period_from_the_last_retry_until_now() {
     let never = retried(UnixMillis::ZERO, UnixMillis::ZERO);
     let (recent, old) = (retried(ago(400), ago(100)), retried(ago(5000), ago(4000)));
     let rows = [
-        (never, ActionKind::Retry, fired(never, retried(ago(600), NOW), None)),
-        (recent, ActionKind::Retry, fired(recent, retried(ago(100), NOW), None)),
-        (old, ActionKind::Retry, fired(old, retried(ago(600), NOW), None)),
-        (never, ActionKind::Pause, held(HoldReason::WrongKind)),
-        (slots(1), ActionKind::Retry, held(HoldReason::WrongKind)),
+        (never, ActionKind::Retry, fired_decision(never, retried(ago(600), NOW), None)),
+        (recent, ActionKind::Retry, fired_decision(recent, retried(ago(100), NOW), None)),
+        (old, ActionKind::Retry, fired_decision(old, retried(ago(600), NOW), None)),
+        (never, ActionKind::Pause, held_decision(HoldReason::WrongKind)),
+        (slots(1), ActionKind::Retry, held_decision(HoldReason::WrongKind)),
     ];
     for (present, change, expected) in rows {
         let genesis = genesis(vec![target("pool", TASKS)], vec![policy("failures", "pool", change)]);
         let mut snapshot = snapshot(&genesis);
-        in_state(present)(&mut snapshot);
+        with_targets_in_state(present)(&mut snapshot);
         let planned = plan(&snapshot, &[finding("failures", Symptom::Threshold)]);
         assert_eq!(decisions(planned), [expected], "{present}, {change:?}");
     }
@@ -266,7 +290,7 @@ fn a_remembered_failure_triggers_a_retry_until_one_has_covered_it() {
             Symptom::Threshold,
             retried(before),
             3,
-            Box::new(planned_before(&[(20, "failures")])),
+            Box::new(with_earlier_plans(&[(20, "failures")])),
             None,
         ),
         (
@@ -281,7 +305,7 @@ fn a_remembered_failure_triggers_a_retry_until_one_has_covered_it() {
     for (what, symptom, state, windows, alter, expected) in rows {
         let mut snapshot = snapshot(&genesis);
         (snapshot.window, snapshot.now) = (WindowIndex::new(180 + windows), now(windows));
-        in_state(state)(&mut snapshot);
+        with_targets_in_state(state)(&mut snapshot);
         alter(&mut snapshot);
         let planned = plan(&snapshot, &[finding("failures", symptom)]);
         let desired = planned.plans.first().map(|plan| plan.desired);
@@ -293,12 +317,12 @@ fn a_remembered_failure_triggers_a_retry_until_one_has_covered_it() {
     let disputed = Finding { window: snapshot.window, ..finding("failures", Symptom::Disputed) };
     let planned = plan(&snapshot, &[disputed.clone(), finding("failures", Symptom::Threshold)]);
     assert_eq!(planned.plans.len(), 1);
-    assert_eq!(decisions(plan(&snapshot, &[disputed])), [held(HoldReason::Disputed)]);
+    assert_eq!(decisions(plan(&snapshot, &[disputed])), [held_decision(HoldReason::Disputed)]);
 }
 
 #[test]
 fn a_finding_from_an_earlier_window_does_not_change_a_pool() {
-    let genesis = backlog();
+    let genesis = backlog_genesis();
     let mut snapshot = snapshot(&genesis);
     snapshot.window = WindowIndex::new(181);
     let without = plan(&snapshot, &[]);

@@ -12,19 +12,19 @@ fn with_fallback(kind: TargetKind, change: ActionKind, fallback: ActionKind) -> 
 }
 
 /// Records that the policy fell back to the state `to`, `secs` seconds ago.
-fn fell_back(secs: u64, to: DesiredState) -> SnapshotMutation {
+fn applied_fallback(secs: u64, to: DesiredState) -> SnapshotMutation {
     Box::new(move |snapshot| {
         let at = snapshot.now.minus(Millis::from_secs(secs));
         for target in snapshot.targets.values_mut() {
-            let plan = recent(at, "backlog", (target.state, to));
+            let plan = recent_plan(at, "backlog", (target.state, to));
             target.recent_plans = vec![RecentPlan { reason: PlanReason::Fallback, ..plan }];
         }
     })
 }
 
-/// Records a fallback plan like `fell_back`, but one that no agent applied.
+/// Records a fallback plan like `applied_fallback`, but one that no agent applied.
 fn unapplied_fallback(secs: u64, to: DesiredState) -> SnapshotMutation {
-    let alter = fell_back(secs, to);
+    let alter = applied_fallback(secs, to);
     Box::new(move |snapshot| {
         alter(snapshot);
         let plans = snapshot.targets.values_mut().flat_map(|target| &mut target.recent_plans);
@@ -40,29 +40,44 @@ fn a_blind_policy_goes_to_its_fallback_once_and_within_all_limits() {
     // Each row has the current slots (bounds 2 to 10, maximum step 4), the earlier plans, and the expected
     // decision for a fallback to 8.
     let rows: Vec<(&str, u32, SnapshotMutation, PolicyDecision)> = vec![
-        ("up", 5, Box::new(|_| {}), fired(slots(5), slots(8), None)),
-        ("down", 10, Box::new(|_| {}), fired(slots(10), slots(8), None)),
-        ("a step at a time", 2, Box::new(|_| {}), fired(slots(2), slots(6), Some(ChangeLimit::TargetStep))),
-        ("already at the fallback", 8, Box::new(|_| {}), held(HoldReason::Noop)),
-        ("fell back recently", 5, fell_back(900, slots(8)), held(again(900))),
-        ("its agent was down", 5, unapplied_fallback(900, slots(8)), fired(slots(5), slots(8), None)),
-        ("partway to the fallback", 6, fell_back(900, slots(6)), fired(slots(6), slots(8), None)),
+        ("up", 5, Box::new(|_| {}), fired_decision(slots(5), slots(8), None)),
+        ("down", 10, Box::new(|_| {}), fired_decision(slots(10), slots(8), None)),
+        (
+            "a step at a time",
+            2,
+            Box::new(|_| {}),
+            fired_decision(slots(2), slots(6), Some(ChangeLimit::TargetStep)),
+        ),
+        ("already at the fallback", 8, Box::new(|_| {}), held_decision(HoldReason::Noop)),
+        ("fell back recently", 5, applied_fallback(900, slots(8)), held_decision(again(900))),
+        (
+            "its agent was down",
+            5,
+            unapplied_fallback(900, slots(8)),
+            fired_decision(slots(5), slots(8), None),
+        ),
+        (
+            "partway to the fallback",
+            6,
+            applied_fallback(900, slots(6)),
+            fired_decision(slots(6), slots(8), None),
+        ),
         (
             "in cooldown",
             5,
-            fell_back(100, slots(6)),
-            held(HoldReason::PolicyCooldown { until: NOW.plus(Millis::from_secs(200)) }),
+            applied_fallback(100, slots(6)),
+            held_decision(HoldReason::PolicyCooldown { until: NOW.plus(Millis::from_secs(200)) }),
         ),
     ];
     let genesis = with_fallback(POOL, ActionKind::AddSlots(-1), ActionKind::SetSlots(8));
     for (what, present, alter, expected) in rows {
         let mut snapshot = snapshot(&genesis);
-        in_state(slots(present))(&mut snapshot);
+        with_targets_in_state(slots(present))(&mut snapshot);
         alter(&mut snapshot);
         let planned = plan(&snapshot, &[finding("backlog", Symptom::Blind)]);
         for plan in &planned.plans {
             assert_eq!((plan.reason, plan.verify.op), (PlanReason::Fallback, VerifyOp::Present), "{what}");
-            fell_back(900, slots(8))(&mut snapshot);
+            applied_fallback(900, slots(8))(&mut snapshot);
             assert_eq!(
                 check(plan, &snapshot, &[finding("backlog", Symptom::Blind)]),
                 Err(vec![PlanViolation::FallsBack]),
@@ -88,7 +103,7 @@ fn the_checker_refuses_a_fallback_to_the_wrong_state_or_by_a_policy_without_one(
         let plan = Plan { desired: slots(to), ..good.clone() };
         assert_eq!(check(&plan, &snapshot, &[finding("backlog", Symptom::Blind)]), expected, "{to} slots");
     }
-    let without = backlog();
+    let without = backlog_genesis();
     let plan = Plan { policy: Digest::of_value(&without.policies[0]), ..good.clone() };
     assert_eq!(
         check(&plan, &super::snapshot(&without), &[finding("backlog", Symptom::Blind)]),
@@ -100,7 +115,7 @@ fn the_checker_refuses_a_fallback_to_the_wrong_state_or_by_a_policy_without_one(
 fn a_switch_is_paused_when_its_policy_is_blind() {
     let genesis = with_fallback(SWITCH, ActionKind::Resume, ActionKind::Pause);
     let planned = plan(&snapshot(&genesis), &[finding("backlog", Symptom::Blind)]);
-    let expected = fired(DesiredState::Running {}, DesiredState::Paused {}, None);
+    let expected = fired_decision(DesiredState::Running {}, DesiredState::Paused {}, None);
     assert_eq!(decisions(planned), [expected]);
 }
 
@@ -135,8 +150,8 @@ fn numbers_and_choices_have_fallbacks_too() {
     for (kind, change, fallback, (from, to, limited_by)) in rows {
         let genesis = with_fallback(kind, change, fallback);
         let mut snapshot = snapshot(&genesis);
-        in_state(from)(&mut snapshot);
+        with_targets_in_state(from)(&mut snapshot);
         let planned = plan(&snapshot, &[finding("backlog", Symptom::Blind)]);
-        assert_eq!(decisions(planned), [fired(from, to, limited_by)]);
+        assert_eq!(decisions(planned), [fired_decision(from, to, limited_by)]);
     }
 }

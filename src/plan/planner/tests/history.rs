@@ -5,11 +5,11 @@ use super::*;
 /// A pool's earlier plans as (seconds ago, policy, slots before, slots after).
 type EarlierPoolPlans = &'static [(u64, &'static str, u32, u32)];
 
-fn with_earlier_plans(plans: EarlierPoolPlans) -> SnapshotMutation {
+fn with_earlier_pool_plans(plans: EarlierPoolPlans) -> SnapshotMutation {
     Box::new(move |snapshot| {
         let now = snapshot.now;
         let logged = |(secs, by, from, to): &(u64, &str, u32, u32)| {
-            recent(now.minus(Millis::from_secs(*secs)), by, (slots(*from), slots(*to)))
+            recent_plan(now.minus(Millis::from_secs(*secs)), by, (slots(*from), slots(*to)))
         };
         for target in snapshot.targets.values_mut() {
             target.recent_plans = plans.iter().map(logged).collect();
@@ -38,46 +38,52 @@ fn a_policys_changes_in_the_last_hour_limit_its_next_plan() {
             add(3),
             up(3),
             own,
-            fired(slots(3), slots(4), Some(ChangeLimit::SlotsPerHour)),
+            fired_decision(slots(3), slots(4), Some(ChangeLimit::SlotsPerHour)),
         ),
-        ("up budget", add(3), up(2), own, held(SlotsPerHour { until: Some(until(3_000, 3_600)) })),
-        ("down has a separate budget", add(-1), up(1), own, fired(slots(3), slots(2), None)),
-        ("down budget", add(-1), down(1), own, held(SlotsPerHour { until: Some(until(600, 3_600)) })),
-        ("others do not count", add(3), up(3), others, fired(slots(3), slots(6), None)),
+        ("up budget", add(3), up(2), own, held_decision(SlotsPerHour { until: Some(until(3_000, 3_600)) })),
+        ("down has a separate budget", add(-1), up(1), own, fired_decision(slots(3), slots(2), None)),
+        (
+            "down budget",
+            add(-1),
+            down(1),
+            own,
+            held_decision(SlotsPerHour { until: Some(until(600, 3_600)) }),
+        ),
+        ("others do not count", add(3), up(3), others, fired_decision(slots(3), slots(6), None)),
         (
             "after a move up",
             add(-1),
             PolicyControls { down: after(3_500), ..acting },
             others,
-            held(Reversal { until: until(3_000, 3_500) }),
+            held_decision(Reversal { until: until(3_000, 3_500) }),
         ),
         (
             "long after",
             add(-1),
             PolicyControls { down: after(3_000), ..acting },
             others,
-            fired(slots(3), slots(2), None),
+            fired_decision(slots(3), slots(2), None),
         ),
         (
             "the same way",
             add(1),
             PolicyControls { up: after(3_500), ..acting },
             others,
-            fired(slots(3), slots(4), None),
+            fired_decision(slots(3), slots(4), None),
         ),
         (
             "hourly plan limit reached",
             add(1),
             PolicyControls { plans_per_hour: Some(2), ..acting },
             own,
-            held(PolicyPlansPerHour { until: Some(until(3_000, 3_600)) }),
+            held_decision(PolicyPlansPerHour { until: Some(until(3_000, 3_600)) }),
         ),
         (
             "one plan left in the budget",
             add(1),
             PolicyControls { plans_per_hour: Some(3), ..acting },
             own,
-            fired(slots(3), slots(4), None),
+            fired_decision(slots(3), slots(4), None),
         ),
     ];
     for (what, change, controls, plans, expected) in rows {
@@ -94,18 +100,18 @@ fn decide_after(
     let mut genesis = genesis(vec![target("pool", POOL)], vec![policy("backlog", "pool", change)]);
     genesis.policies[0].action.as_mut().expect("it acts").controls = controls;
     let mut snapshot = snapshot(&genesis);
-    with_earlier_plans(plans)(&mut snapshot);
+    with_earlier_pool_plans(plans)(&mut snapshot);
     decisions(plan(&snapshot, &[finding("backlog", Symptom::Threshold)]))
 }
 
 #[test]
 fn a_change_within_the_dead_band_of_its_direction_is_not_made() {
     let up_is_open = PolicyControls { up: DirectionLimits::OPEN, ..with_dead_band(2) };
-    let held = || held(HoldReason::DeadBand { slots: 2 });
+    let held = || held_decision(HoldReason::DeadBand { slots: 2 });
     let rows = [
         (ActionKind::AddSlots(1), with_dead_band(2), held()),
-        (ActionKind::AddSlots(1), up_is_open, fired(slots(3), slots(4), None)),
-        (ActionKind::AddSlots(2), with_dead_band(2), fired(slots(3), slots(5), None)),
+        (ActionKind::AddSlots(1), up_is_open, fired_decision(slots(3), slots(4), None)),
+        (ActionKind::AddSlots(2), with_dead_band(2), fired_decision(slots(3), slots(5), None)),
         (ActionKind::SetSlots(2), with_dead_band(2), held()),
         (ActionKind::SetSlots(2), up_is_open, held()),
     ];
@@ -115,7 +121,7 @@ fn a_change_within_the_dead_band_of_its_direction_is_not_made() {
 }
 
 /// Records that this many consecutive plans of a policy made things worse.
-fn failed_before(policy: &'static str, failures_in_a_row: u32) -> SnapshotMutation {
+fn with_consecutive_failures(policy: &'static str, failures_in_a_row: u32) -> SnapshotMutation {
     Box::new(move |snapshot| {
         for target in snapshot.targets.values_mut() {
             let record = TrackRecord { failures_in_a_row, ..TrackRecord::default() };
@@ -126,22 +132,22 @@ fn failed_before(policy: &'static str, failures_in_a_row: u32) -> SnapshotMutati
 
 #[test]
 fn a_failing_policy_doubles_its_cooldown_each_time_and_is_then_suspended() {
-    let genesis = backlog();
+    let genesis = backlog_genesis();
     let until = |secs| NOW.minus(Millis::from_secs(500)).plus(Millis::from_secs(secs));
     // Each row has the consecutive failures and the policy's decision 500 s after its last plan. Its cooldown
     // is 300 s.
     let rows = [
-        (0, fired(slots(3), slots(6), None)),
-        (1, held(HoldReason::BackedOff { times: 1, until: until(600) })),
-        (2, held(HoldReason::BackedOff { times: 2, until: until(1_200) })),
-        (3, held(HoldReason::BackedOff { times: 3, until: until(2_400) })),
-        (4, held(HoldReason::KeepsFailing { times: 4 })),
-        (u32::MAX, held(HoldReason::KeepsFailing { times: u32::MAX })),
+        (0, fired_decision(slots(3), slots(6), None)),
+        (1, held_decision(HoldReason::BackedOff { times: 1, until: until(600) })),
+        (2, held_decision(HoldReason::BackedOff { times: 2, until: until(1_200) })),
+        (3, held_decision(HoldReason::BackedOff { times: 3, until: until(2_400) })),
+        (4, held_decision(HoldReason::KeepsFailing { times: 4 })),
+        (u32::MAX, held_decision(HoldReason::KeepsFailing { times: u32::MAX })),
     ];
     for (failures, expected) in rows {
         let mut snapshot = snapshot(&genesis);
-        planned_before(&[(500, "backlog")])(&mut snapshot);
-        failed_before("backlog", failures)(&mut snapshot);
+        with_earlier_plans(&[(500, "backlog")])(&mut snapshot);
+        with_consecutive_failures("backlog", failures)(&mut snapshot);
         let planned = plan(&snapshot, &[finding("backlog", Symptom::Threshold)]);
         assert_eq!(decisions(planned), [expected], "{failures} failures");
     }
@@ -156,15 +162,15 @@ fn of_two_policies_for_one_target_the_one_that_helps_is_tried_first() {
     let genesis = genesis(vec![target("pool", POOL)], policies);
     let findings = ["first", "second"].map(|name| finding(name, Symptom::Threshold));
     let taken = |by: &str, wanted, because| {
-        held(HoldReason::TargetTaken { by: by.to_owned(), wanted: slots(wanted), because })
+        held_decision(HoldReason::TargetTaken { by: by.to_owned(), wanted: slots(wanted), because })
     };
     let mut snapshot = snapshot(&genesis);
-    let expected = [fired(slots(3), slots(4), None), taken("first", 5, Precedence::StandsFirst)];
+    let expected = [fired_decision(slots(3), slots(4), None), taken("first", 5, Precedence::StandsFirst)];
     assert_eq!(decisions(plan(&snapshot, &findings)), expected);
-    failed_before("first", 1)(&mut snapshot);
-    let expected = [taken("second", 4, Precedence::FailedLess), fired(slots(3), slots(5), None)];
+    with_consecutive_failures("first", 1)(&mut snapshot);
+    let expected = [taken("second", 4, Precedence::FailedLess), fired_decision(slots(3), slots(5), None)];
     assert_eq!(decisions(plan(&snapshot, &findings)), expected, "PLAN-16");
-    has_failed(slots(3), slots(2))(&mut snapshot);
+    mark_plan_as_failed(slots(3), slots(2))(&mut snapshot);
     let back = PolicyDecision::TookBack { target: id("pool"), from: slots(3), to: slots(2) };
     let expected = [back, taken("first", 5, Precedence::TakesBack)];
     assert_eq!(decisions(plan(&snapshot, &findings)), expected, "PLAN-15 and PLAN-16");
@@ -183,17 +189,20 @@ fn a_plan_that_awaits_evaluation_blocks_only_its_own_policy() {
     }
     let findings = ["first", "second"].map(|name| finding(name, Symptom::Threshold));
     let planned = plan(&snapshot, &findings);
-    assert_eq!(decisions(planned), [held(HoldReason::Judging { by: NOW }), fired(slots(3), slots(5), None)]);
+    assert_eq!(
+        decisions(planned),
+        [held_decision(HoldReason::Judging { by: NOW }), fired_decision(slots(3), slots(5), None)]
+    );
 }
 
 #[test]
 fn a_plan_that_made_things_worse_is_rolled_back_immediately() {
-    let mut genesis = backlog();
+    let mut genesis = backlog_genesis();
     genesis.targets[0].plans_per_hour = 1;
     let mut snapshot = snapshot(&genesis);
-    planned_before(&[(10, "backlog")])(&mut snapshot);
-    failed_before("backlog", 1)(&mut snapshot);
-    has_failed(slots(3), slots(2))(&mut snapshot);
+    with_earlier_plans(&[(10, "backlog")])(&mut snapshot);
+    with_consecutive_failures("backlog", 1)(&mut snapshot);
+    mark_plan_as_failed(slots(3), slots(2))(&mut snapshot);
     // The rollback does not depend on whether the symptom persists, or on cooldowns and budgets.
     for findings in [vec![], vec![finding("backlog", Symptom::Threshold)]] {
         let planned = plan(&snapshot, &findings);
@@ -216,15 +225,15 @@ fn a_plan_that_made_things_worse_is_rolled_back_immediately() {
         assert!(planned.plans.is_empty());
         decisions(planned).remove(0)
     };
-    assert!(resting(&planned(&|snapshot| in_state(slots(4))(snapshot))));
-    assert!(resting(&planned(&|snapshot| has_failed(slots(3), slots(3))(snapshot))));
+    assert!(resting(&planned(&|snapshot| with_targets_in_state(slots(4))(snapshot))));
+    assert!(resting(&planned(&|snapshot| mark_plan_as_failed(slots(3), slots(3))(snapshot))));
     let unconfirmed = planned(&|snapshot| snapshot.finality = Finality::Unconfirmed);
-    assert_eq!(unconfirmed, held(HoldReason::Unconfirmed));
+    assert_eq!(unconfirmed, held_decision(HoldReason::Unconfirmed));
     let by = vec!["ana".to_owned()];
     let stopped = planned(&|snapshot| {
         snapshot.stopped.insert(id("pool"), vec!["ana".to_owned()]);
     });
-    assert_eq!(stopped, held(HoldReason::Stopped { by }));
+    assert_eq!(stopped, held_decision(HoldReason::Stopped { by }));
     let mut keeping = genesis.clone();
     keeping.policies[0].action.as_mut().expect("it acts").controls.if_worse = IfWorse::Keep;
     let kept = planned(&|snapshot| {
@@ -238,15 +247,15 @@ fn a_plan_that_made_things_worse_is_rolled_back_immediately() {
 
 #[test]
 fn a_policy_can_opt_out_of_rollbacks_and_a_retry_is_never_rolled_back() {
-    let mut keeping = backlog();
+    let mut keeping = backlog_genesis();
     keeping.policies[0].action.as_mut().expect("it acts").controls.if_worse = IfWorse::Keep;
     let mut seen = snapshot(&keeping);
-    has_failed(slots(3), slots(2))(&mut seen);
+    mark_plan_as_failed(slots(3), slots(2))(&mut seen);
     assert_eq!(plan(&seen, &[]).plans, []);
     let retries = genesis(vec![target("pool", TASKS)], vec![policy("failures", "pool", ActionKind::Retry)]);
     let mut seen = snapshot(&retries);
     let state = seen.targets[&id("pool")].state;
     let before = DesiredState::Retried { after: NOW, until: NOW };
-    has_failed(state, before)(&mut seen);
+    mark_plan_as_failed(state, before)(&mut seen);
     assert_eq!(plan(&seen, &[]).plans, []);
 }

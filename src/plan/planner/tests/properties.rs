@@ -177,7 +177,7 @@ fn build<'a>(genesis: &'a Genesis, states: &[AnyTarget], is_confirmed: bool, now
         }
         let ago = |secs: u64| UnixMillis::new(now).minus(Millis::from_secs(secs));
         let logged =
-            plans.iter().map(|(secs, by, from, to)| recent(ago(*secs), &format!("p{by}"), (*from, *to)));
+            plans.iter().map(|(secs, by, from, to)| recent_plan(ago(*secs), &format!("p{by}"), (*from, *to)));
         target.recent_plans = logged.collect();
         for plan in target.recent_plans.iter_mut().filter(|plan| plan.at.as_millis() % 3 == 0) {
             plan.reason = PlanReason::Fallback;
@@ -210,7 +210,7 @@ fn findings_of(drawn: &[AnyFinding]) -> Vec<Finding> {
             Symptom::Blind,
         ][usize::from(*symptom)];
         let mut finding = finding(&format!("p{policy}"), symptom);
-        finding.observed = Some(value(1));
+        finding.observed = Some(point_interval(1));
         if !is_now {
             finding.window = WindowIndex::new(1);
         }
@@ -274,7 +274,9 @@ fn was_possible(failed: &FailedPlan, target: &Target, genesis: &Genesis) -> bool
         }
         (_, _, _) => true,
     };
-    acts && is_kept && target.kind.can_be(failed.made) && target.kind.can_be(failed.back)
+    acts && is_kept
+        && target.kind.accepts_state_kind(failed.made)
+        && target.kind.accepts_state_kind(failed.back)
 }
 
 proptest! {
@@ -288,8 +290,8 @@ proptest! {
         let genesis = make_valid(genesis);
         for (state, target) in states.iter_mut().zip(&genesis.targets) {
             // The fold rejects states of the wrong kind and plans from a later cycle.
-            if !target.kind.can_be(state.0) {
-                state.0 = target.kind.first_state();
+            if !target.kind.accepts_state_kind(state.0) {
+                state.0 = target.kind.initial_state();
             }
             state.1 = state.1.min(41);
         }
@@ -374,7 +376,7 @@ proptest! {
             }
             let known = snapshot.targets.get_mut(&id("pool")).expect("it is there");
             known.state = state;
-            known.recent_plans = logged.iter().map(|at| recent(*at, "failures", (state, state))).collect();
+            known.recent_plans = logged.iter().map(|at| recent_plan(*at, "failures", (state, state))).collect();
             // Analysis remembers only the newest failure, and only from confirmed windows.
             let at = |window| Finding { window, ..finding("failures", Symptom::Threshold) };
             let earlier = failures.last().copied().map(at);

@@ -26,23 +26,28 @@ const fn metrics_errors(full: u16) -> [(u16, &'static str); 5] {
 }
 
 pub(super) fn describe(document: &mut OpenApiBuilder) {
-    let metrics =
-        document.post("/v1/metrics", "Post metrics as OTLP").description(&aliases(&METRICS_PATHS[1..]));
-    otlp(metrics, "Accepted. `partialSuccess` reports any rejected points", &metrics_errors(429));
+    let metrics = document
+        .post("/v1/metrics", "Post metrics as OTLP")
+        .description(&describe_path_aliases(&METRICS_PATHS[1..]));
+    describe_otlp(metrics, "Accepted. `partialSuccess` reports any rejected points", &metrics_errors(429));
     for (path, summary) in
         [("/v1/traces", "Post traces, which are dropped"), ("/v1/logs", "Post logs, which are dropped")]
     {
         let others = DROPPED_PATHS.into_iter().filter(|other| *other != path && other.contains(path));
         let others: Vec<&str> = others.collect();
-        otlp(document.post(path, summary).description(&aliases(&others)), "Accepted and dropped", &[]);
+        describe_otlp(
+            document.post(path, summary).description(&describe_path_aliases(&others)),
+            "Accepted and dropped",
+            &[],
+        );
     }
     let protobuf = json!({"application/x-protobuf": {}});
     let write =
         document.post("/api/v1/write", "Post metrics as Prometheus remote write 1.0").request_body(&protobuf);
     add_error_responses(write.response(204, "Accepted", json!({})), &metrics_errors(503), json!({}));
-    samples(document.post("/v1/samples", "Post plain samples"));
-    lineage(document.post(LINEAGE_PATHS[0], "Post an OpenLineage event"));
-    lineage(document.post(LINEAGE_PATHS[1], "Post a list of OpenLineage events"));
+    describe_samples(document.post("/v1/samples", "Post plain samples"));
+    describe_lineage(document.post(LINEAGE_PATHS[0], "Post an OpenLineage event"));
+    describe_lineage(document.post(LINEAGE_PATHS[1], "Post a list of OpenLineage events"));
     let mut heartbeats = document.post(
         HEARTBEATS_PATH,
         "Confirm, per source, the time up to which a relay has delivered all telemetry",
@@ -70,13 +75,13 @@ pub(super) fn describe(document: &mut OpenApiBuilder) {
         .error_responses(&[(400, "The body does not name a relay")]);
 }
 
-fn aliases(paths: &[&str]) -> String {
+fn describe_path_aliases(paths: &[&str]) -> String {
     let quoted: Vec<String> = paths.iter().map(|path| format!("`{path}`")).collect();
     format!("Also served at {}.", quoted.join(", "))
 }
 
 /// Describes an OTLP endpoint. It accepts protobuf and JSON, and responds in the encoding of the request.
-fn otlp(operation: OperationBuilder<'_>, taken: &str, more: &[(u16, &str)]) {
+fn describe_otlp(operation: OperationBuilder<'_>, taken: &str, more: &[(u16, &str)]) {
     let both = |schema: Value| json!({"application/x-protobuf": {}, "application/json": {"schema": schema}});
     let object = json!({"type": "object"});
     let partial = json!({"type": "object", "properties": {"partialSuccess": {
@@ -92,7 +97,7 @@ fn otlp(operation: OperationBuilder<'_>, taken: &str, more: &[(u16, &str)]) {
     add_error_responses(operation, more, both(status));
 }
 
-fn samples(mut operation: OperationBuilder<'_>) {
+fn describe_samples(mut operation: OperationBuilder<'_>) {
     let whole = json!({"type": ["integer", "string"], "description": "Milliseconds since 1970"});
     let sample = json!({
         "type": "object",
@@ -143,7 +148,7 @@ fn ingest_counts_content() -> Value {
     }}})
 }
 
-fn lineage(operation: OperationBuilder<'_>) {
+fn describe_lineage(operation: OperationBuilder<'_>) {
     let body =
         json!({"application/json": {"schema": {"type": ["object", "array"], "items": {"type": "object"}}}});
     let [malformed, slow, large, ..] = metrics_errors(429);

@@ -13,7 +13,7 @@ use tower::ServiceExt as _;
 
 use super::{describe::OpenApiBuilder, telemetry};
 use crate::{
-    api::{self, testing::api_over},
+    api::{self, testing::api_with_feed},
     health,
     metrics::{self, MetricSources, Metrics},
     running::{routes, start_monitor},
@@ -72,7 +72,7 @@ fn the_committed_document_matches_the_routes_and_their_types() {
 /// Builds a router with all routes of a replica.
 fn replica() -> Router {
     let (_, feed) = watch::channel(Arc::new(Feed::new(verified_root(), [])));
-    let (agents, _) = api_over(feed);
+    let (agents, _) = api_with_feed(feed);
     let genesis = agents.in_force.borrow().genesis.clone();
     let (monitor, endpoint, endpoint_counters) =
         start_monitor(&genesis, Default::default(), Default::default());

@@ -30,7 +30,7 @@ start at zero in each process. A replica's counters include the blocks that it r
 type MetricRows = BTreeMap<String, String>;
 
 /// Converts `/metrics` output into table rows.
-fn rows(text: &str) -> MetricRows {
+fn parse_metric_rows(text: &str) -> MetricRows {
     let of =
         |word: &'static str| text.lines().filter_map(move |line| line.strip_prefix(word)?.split_once(' '));
     let kinds: BTreeMap<&str, &str> = of("# TYPE ").collect();
@@ -70,13 +70,14 @@ async fn relay_metric_rows() -> MetricRows {
     let body = answer.expect("a router does not fail").into_body().collect().await;
     let text = String::from_utf8(body.expect("it is in memory").to_bytes().to_vec()).expect("it is text");
     relay.stop().await;
-    rows(&text)
+    parse_metric_rows(&text)
 }
 
 #[tokio::test]
 async fn the_page_lists_every_metric_and_the_docs_mention_no_others() {
-    let (mut of_replicas, mut of_relays) = (rows(&scrape().await), relay_metric_rows().await);
-    let mut of_agents = rows(&agent::ask(&agent::insight(), "/metrics").await.1);
+    let (mut of_replicas, mut of_relays) = (parse_metric_rows(&scrape().await), relay_metric_rows().await);
+    let mut of_agents =
+        parse_metric_rows(&agent::get_response(&agent::sample_status_handle(), "/metrics").await.1);
     let mut is_shared = |name: &String| of_relays.remove(name).is_some() & of_agents.remove(name).is_some();
     let of_all: MetricRows = of_replicas.extract_if(.., |name, _| is_shared(name)).collect();
     let mut page = INTRODUCTION.to_owned();

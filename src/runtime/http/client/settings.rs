@@ -120,10 +120,10 @@ impl Credentials {
             return None;
         }
         match second {
-            None => self.default_token = Some(bearer(first)?),
+            None => self.default_token = Some(bearer_header(first)?),
             Some(token) => {
                 let server = canonical_origin(&first.parse().ok()?)?;
-                self.by_server.insert(server, bearer(token)?);
+                self.by_server.insert(server, bearer_header(token)?);
             }
         }
         Some(())
@@ -139,7 +139,7 @@ impl Credentials {
 
 /// Builds an `Authorization: Bearer` header value. Returns `None` if `token` has a character outside RFC
 /// 6750's `b64token`. This keeps a token file line that has only an address from being read as a token.
-fn bearer(token: &str) -> Option<HeaderValue> {
+fn bearer_header(token: &str) -> Option<HeaderValue> {
     let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~+/=".contains(&byte);
     if token.contains("://") || !token.bytes().all(is_token) {
         return None;
@@ -196,7 +196,7 @@ mod tests {
 
     use super::{ClientSettingsError, Credentials, SecretFileError, load_ca_file};
 
-    fn file(text: &str, mode: u32) -> (tempfile::TempDir, PathBuf) {
+    fn write_token_file(text: &str, mode: u32) -> (tempfile::TempDir, PathBuf) {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = directory.path().join("token");
         fs::write(&path, text).expect("the directory is writable");
@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn a_server_specific_token_overrides_the_default_token() {
-        let (_directory, path) = file(
+        let (_directory, path) = write_token_file(
             "# ours\nhttps://Replica-0.example:8100 first\n\nhttps://[::1] second\nhttp://127.0.0.1:1 third\n",
             0o600,
         );
@@ -225,7 +225,7 @@ mod tests {
             assert_eq!(found.map(|value| value.to_str().expect("it is text")), expected, "{address}");
         }
         assert_eq!(format!("{reported:?}"), "Credentials(..)");
-        let (_directory, path) = file("common\nhttps://a:1 own\n", 0o400);
+        let (_directory, path) = write_token_file("common\nhttps://a:1 own\n", 0o400);
         let reported = Credentials::read(&path).expect("it is right");
         let of = |address: &str| reported.for_address(&address.parse().expect("an address")).cloned();
         assert_eq!(of("https://b:1/").expect("the default token applies"), "Bearer common");
@@ -244,7 +244,7 @@ mod tests {
             ("token\n", 0o644, ": chmod 600 "),
         ];
         for (text, mode, words) in rows {
-            let (_directory, path) = file(text, mode);
+            let (_directory, path) = write_token_file(text, mode);
             let error = Credentials::read(&path).expect_err(text).to_string();
             assert!(error.contains(words), "{text:?}: {error}");
         }
@@ -254,11 +254,11 @@ mod tests {
 
     #[test]
     fn a_ca_file_without_valid_certificates_is_rejected() {
-        let (_directory, path) = file("no certificate\n", 0o644);
+        let (_directory, path) = write_token_file("no certificate\n", 0o644);
         let error = load_ca_file(&path).expect_err("the file has no certificate").to_string();
         assert!(error.ends_with("holds no certificate in PEM form"), "{error}");
         let (_directory, path) =
-            file("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n", 0o644);
+            write_token_file("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n", 0o644);
         let error = load_ca_file(&path).expect_err("the certificate is invalid").to_string();
         assert!(error.contains("holds no certificate in PEM form: "), "{error}");
     }

@@ -101,8 +101,8 @@ mod tests {
     fn permits_are_limited_in_total_and_per_address_and_released_on_drop() {
         let counters = Arc::new(HttpCounters::default());
         let bounds = ServerLimits { connections: 3, connections_per_address: 2, ..ServerLimits::default() };
-        let indices = ConnectionLimiter::new(&bounds, Arc::clone(&counters));
-        let take = |address: &str| indices.try_acquire(address.parse().expect("an address"));
+        let limiter = ConnectionLimiter::new(&bounds, Arc::clone(&counters));
+        let take = |address: &str| limiter.try_acquire(address.parse().expect("an address"));
         let first = take("10.0.0.1").expect("a permit is available");
         let _second = take("::ffff:10.0.0.1").expect("a second connection from the same host");
         assert_eq!(take("10.0.0.1").map(drop), Err(TerminationReason::AddressFull));

@@ -188,7 +188,7 @@ mod tests {
     use crate::clock::wall_clock;
     use quorate_types::UnixMillis;
 
-    fn files(directory: &Path, name: &str) -> TlsFiles {
+    fn copy_test_certificate(directory: &Path, name: &str) -> TlsFiles {
         let files = TlsFiles { certificate: directory.join("server.pem"), key: directory.join("server.key") };
         let ours = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/tls");
         fs::copy(ours.join(name).with_extension("pem"), &files.certificate)
@@ -201,16 +201,17 @@ mod tests {
     #[tokio::test]
     async fn the_expiry_is_reported_and_an_expired_certificate_is_accepted_only_at_startup() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let expires = read(&files(directory.path(), "local")).expect("the files are valid").expires;
+        let expires =
+            read(&copy_test_certificate(directory.path(), "local")).expect("the files are valid").expires;
         assert!(expires.is_some_and(|expires| expires > wall_clock()), "{expires:?}");
-        let expired = files(directory.path(), "expired");
+        let expired = copy_test_certificate(directory.path(), "expired");
         let tls = Tls::start(expired).expect("an expired certificate is accepted at startup");
         assert_eq!(tls.expires(), Some(UnixMillis::new(1_704_067_199_000)), "2023-12-31 23:59:59 UTC");
-        files(directory.path(), "local");
+        copy_test_certificate(directory.path(), "local");
         let mut newest = tls.newest.clone();
         newest.changed().await.expect("the files are being watched");
         assert_eq!(tls.expires(), expires);
-        files(directory.path(), "expired");
+        copy_test_certificate(directory.path(), "expired");
         // The reload error is only logged. After two more polls, the last valid certificate is still in use.
         tokio::time::sleep(std::time::Duration::from_secs(3)).await;
         assert_eq!(tls.expires(), expires);

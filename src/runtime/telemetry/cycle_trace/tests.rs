@@ -73,8 +73,8 @@ async fn all_processes_share_one_trace_per_cycle_with_no_orphan_spans() {
         let tracer = CycleTracer::new(Some(exporter.clone()));
         let top = stage("cycle", 1_000, 1_400)
             .with("quorate.window", 12_i64)
-            .part(stage("analyze", 1_100, 1_110).part(stage("threshold", 1_101, 1_102)))
-            .part(stage("certify", 1_110, 1_400).failed("no quorum"));
+            .with_child(stage("analyze", 1_100, 1_110).with_child(stage("threshold", 1_101, 1_102)))
+            .with_child(stage("certify", 1_110, 1_400).with_failure("no quorum"));
         tracer.record(cluster, cycle, top);
         tracer.record(cluster, cycle, stage("receipt", 2_000, 2_001));
         tracer.record(cluster, CycleNumber::new(8), stage("cycle", 3_000, 3_001));
@@ -104,7 +104,7 @@ async fn all_processes_share_one_trace_per_cycle_with_no_orphan_spans() {
 async fn a_span_keeps_its_times_attributes_and_failure() {
     let (address, mut requests) = collector().await;
     let exporter = export::start(&address, "r0").expect("the address is valid");
-    let stage = stage("certify", 1_110, 1_400).with("quorate.signers", 3_i64).failed("no quorum");
+    let stage = stage("certify", 1_110, 1_400).with("quorate.signers", 3_i64).with_failure("no quorum");
     CycleTracer::new(Some(exporter.clone())).record(Digest::ZERO, CycleNumber::new(1), stage);
     exporter.shutdown().await;
     let spans = spans(&mut requests);

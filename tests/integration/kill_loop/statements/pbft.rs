@@ -15,7 +15,7 @@ const NEW_VIEW: u8 = 11;
 
 impl Statements {
     /// Checks and records a PBFT message, and returns the name of its kind.
-    pub(super) fn pbft(&mut self, from: ReplicaIndex, message: PbftMessage) -> &'static str {
+    pub(super) fn check_pbft_message(&mut self, from: ReplicaIndex, message: PbftMessage) -> &'static str {
         match message {
             PbftMessage::PrePrepare(proposal) => {
                 assert_eq!(
@@ -23,13 +23,13 @@ impl Statements {
                     proposal.block.id(),
                     "a proposal's block differs from the block that it signs"
                 );
-                self.block(&proposal.block);
-                self.pbft_vote("prepare", &proposal.prepare);
+                self.check_block(&proposal.block);
+                self.check_pbft_vote("prepare", &proposal.prepare);
                 "proposal"
             }
-            PbftMessage::Prepare(vote) => self.pbft_vote("prepare", &vote),
-            PbftMessage::Commit(vote) => self.pbft_vote("commit", &vote),
-            PbftMessage::ViewChange(change) => self.view_change(change),
+            PbftMessage::Prepare(vote) => self.check_pbft_vote("prepare", &vote),
+            PbftMessage::Commit(vote) => self.check_pbft_vote("commit", &vote),
+            PbftMessage::ViewChange(change) => self.check_view_change(change),
             PbftMessage::NewView(NewView { view, changes, signature }) => {
                 let primary = ReplicaIndex::new(
                     u16::try_from(view.number() % REPLICAS as u64).expect("the value is within the limit"),
@@ -38,25 +38,27 @@ impl Statements {
                 self.assert_signed(primary, (NEW_VIEW, self.protocol()), &(view, output), &signature);
                 self.record_statement(primary, SigningPosition::Pbft("new view", view, Height::ZERO), output);
                 assert_quorum(changes.iter().filter(|it| it.view == view).map(|it| it.sender), view);
-                changes.into_iter().for_each(|change| _ = self.view_change(change));
+                changes.into_iter().for_each(|change| _ = self.check_view_change(change));
                 "new view"
             }
-            PbftMessage::Suspicion(suspicion) => self.suspicion(from, suspicion.view, &suspicion.signature),
+            PbftMessage::Suspicion(suspicion) => {
+                self.check_suspicion(from, suspicion.view, &suspicion.signature)
+            }
             PbftMessage::Suspected(certificate) => {
                 assert_quorum(certificate.signatures.iter().map(|(signer, _)| *signer), certificate.view);
                 for (signer, signature) in &certificate.signatures {
-                    self.suspicion(*signer, certificate.view, signature);
+                    self.check_suspicion(*signer, certificate.view, signature);
                 }
                 "suspicions"
             }
             PbftMessage::Status(status) => {
-                self.pbft_certificate("commit", status.decided);
+                self.check_pbft_certificate("commit", status.decided);
                 "status"
             }
             PbftMessage::Decided(blocks) => {
                 for committed in blocks {
-                    self.block(&committed.block);
-                    self.pbft_certificate("commit", committed.certificate);
+                    self.check_block(&committed.block);
+                    self.check_pbft_certificate("commit", committed.certificate);
                 }
                 "block response"
             }
@@ -64,7 +66,7 @@ impl Statements {
         }
     }
 
-    fn pbft_vote(&mut self, kind: &'static str, vote: &Vote) -> &'static str {
+    fn check_pbft_vote(&mut self, kind: &'static str, vote: &Vote) -> &'static str {
         let (Vote { view, height, block, voter, signature }, number) =
             (vote, if kind == "commit" { COMMIT } else { PREPARE });
         self.assert_signed(*voter, (number, self.protocol()), &(view, height, block), signature);
@@ -74,33 +76,35 @@ impl Statements {
 
     /// Checks a prepare or commit certificate and records its votes. A commit certificate also commits its
     /// block.
-    pub(super) fn pbft_certificate(&mut self, kind: &'static str, certificate: QuorumCertificate) {
+    pub(super) fn check_pbft_certificate(&mut self, kind: &'static str, certificate: QuorumCertificate) {
         if certificate.view == View::ZERO || !self.certificates.insert(Digest::of_value(&certificate)) {
             return;
         }
         let QuorumCertificate { view, height, block, signatures } = certificate;
         assert_quorum(signatures.iter().map(|(signer, _)| *signer), view);
         for (voter, signature) in signatures {
-            self.pbft_vote(kind, &Vote { view, height, block, voter, signature });
+            self.check_pbft_vote(kind, &Vote { view, height, block, voter, signature });
         }
         if kind == "commit" {
-            self.commit(height, block);
+            self.record_commit(height, block);
         }
     }
 
-    fn view_change(&mut self, change: ViewChange) -> &'static str {
+    fn check_view_change(&mut self, change: ViewChange) -> &'static str {
         let ViewChange { view, decided, prepared, sender, signature } = change;
         let output = Digest::of_value(&(&decided, &prepared));
         self.assert_signed(sender, (VIEW_CHANGE, self.protocol()), &(view, output), &signature);
         self.record_statement(sender, SigningPosition::Pbft("view change", view, Height::ZERO), output);
-        self.pbft_certificate("commit", decided);
-        prepared.into_iter().for_each(|prepared| self.pbft_certificate("prepare", prepared.certificate));
+        self.check_pbft_certificate("commit", decided);
+        prepared
+            .into_iter()
+            .for_each(|prepared| self.check_pbft_certificate("prepare", prepared.certificate));
         "view change"
     }
 
     /// Checks only the signature of a suspicion (a non-binding request for a later view), because it cannot
     /// conflict with another statement.
-    fn suspicion(&self, who: ReplicaIndex, view: View, signature: &Signature) -> &'static str {
+    fn check_suspicion(&self, who: ReplicaIndex, view: View, signature: &Signature) -> &'static str {
         let domain = (self.committee.cluster(), self.committee.epoch(), self.protocol());
         let bytes = borsh::to_vec(&(b"quorate/suspicion/1\0", domain, view))
             .expect("writing to memory does not fail");

@@ -29,7 +29,7 @@ impl ByzantineBehaviour for DoubleVoter {
         if let Message::Proposal(proposal) = message {
             let block = &proposal.block;
             let vote = Message::Vote(self.signer.vote(block.view(), block.height(), block.id()));
-            let votes = self.signer.to_all(vote).into_iter();
+            let votes = self.signer.address_to_all_peers(vote).into_iter();
             self.extra.extend(votes.filter(|_| self.stream.chance(500)));
         }
         true

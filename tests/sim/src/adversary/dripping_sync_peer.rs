@@ -37,7 +37,7 @@ impl ByzantineBehaviour for DrippingSyncPeer {
         {
             self.signed = checkpoint.height;
             let vote = self.signer.checkpoint(*checkpoint);
-            self.extra.extend(self.signer.to_all(Message::CheckpointVote(vote)));
+            self.extra.extend(self.signer.address_to_all_peers(Message::CheckpointVote(vote)));
         }
         let Message::BlockRequest(request) = message else { return true };
         let Some(next) = self.archive.get(&request.above.next()) else { return true };

@@ -89,7 +89,7 @@ impl FalseAccuser {
     /// the received statement.
     fn send_false_statements(&mut self, received: &Command) {
         let Ok(ControlCommand::Conduct(statement)) =
-            ControlCommand::decode(received.head(), &SharedBody::of(received.body()))
+            ControlCommand::decode(received.head(), &SharedBody::new(received.body()))
         else {
             return;
         };
@@ -109,7 +109,7 @@ impl FalseAccuser {
             let encoded = ControlCommand::Conduct(statement).encode();
             Command::new(encoded.head, encoded.body).expect("it is small")
         });
-        self.extra.extend(self.signer.to_all(Message::Commands(commands.into())));
+        self.extra.extend(self.signer.address_to_all_peers(Message::Commands(commands.into())));
     }
 
     /// Builds bogus invalid-certificate evidence from a proposal whose certificates are valid.
@@ -148,7 +148,7 @@ impl ByzantineBehaviour for FalseAccuser {
             };
             let encoded = command.encode();
             let command = Command::new(encoded.head, encoded.body).expect("it is small");
-            self.extra.extend(self.signer.to_all(Message::Commands(vec![command])));
+            self.extra.extend(self.signer.address_to_all_peers(Message::Commands(vec![command])));
         }
         true
     }

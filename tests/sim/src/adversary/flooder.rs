@@ -37,7 +37,7 @@ impl Flooder {
         Self { signer, stream, memory, inventor, newest: View::ZERO, extra: Vec::new() }
     }
 
-    fn far_view(&mut self) -> View {
+    fn random_future_view(&mut self) -> View {
         match self.stream.below(4) {
             0 => View::new(u64::MAX),
             1 => View::new(u64::MAX - 1 - self.stream.below(10)),
@@ -46,7 +46,7 @@ impl Flooder {
     }
 
     fn message(&mut self) -> Message {
-        let view = self.far_view();
+        let view = self.random_future_view();
         let height = Height::new(self.stream.next());
         let block = Digest::of(&view.number().to_le_bytes());
         let genesis = QuorumCertificate::genesis(&self.signer.config.committee);

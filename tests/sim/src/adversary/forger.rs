@@ -25,7 +25,7 @@ use quorate_types::{Digest, ReplicaIndex, Signature};
 const FORGERIES_PER_MILLE: u64 = 300;
 
 /// The order of the curve's prime subgroup, little endian (RFC 8032, section 5.1).
-const ORDER: [u8; 32] = [
+const GROUP_ORDER: [u8; 32] = [
     0xed, 0xd3, 0xf5, 0x5c, 0x1a, 0x63, 0x12, 0x58, 0xd6, 0x9c, 0xf7, 0xa2, 0xde, 0xf9, 0xde, 0x14, 0, 0, 0,
     0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x10,
 ];
@@ -49,8 +49,8 @@ impl Forger {
         Some(match self.stream.below(7) {
             0 => Message::Vote(self.impersonate_voter(&vote)),
             1 => Message::Vote(Vote { signature: with_larger_s(vote.signature), ..vote }),
-            2 => Message::Vote(Vote { signature: self.with_small_order(vote.signature), ..vote }),
-            3 => self.certificates(&vote),
+            2 => Message::Vote(Vote { signature: self.with_small_order_r(vote.signature), ..vote }),
+            3 => self.forge_certificates_message(&vote),
             4 => self.proposal(&vote),
             5 => {
                 let high_tc = self.timeout_certificate()?;
@@ -65,7 +65,7 @@ impl Forger {
 
     /// Returns the signature with R replaced by a small-order point or a non-canonical encoding of one. S is
     /// unchanged or zero.
-    fn with_small_order(&mut self, signature: Signature) -> Signature {
+    fn with_small_order_r(&mut self, signature: Signature) -> Signature {
         let mut bytes = *signature.as_bytes();
         bytes[..32].copy_from_slice(bad_key(&mut self.stream).as_bytes());
         if self.stream.chance(500) {
@@ -94,7 +94,7 @@ impl Forger {
 
     /// Forges a certificate for a block that may lack a quorum. It has too few votes, a duplicate signer,
     /// padding, or signatures all made with one key.
-    fn certificate(&mut self, vote: &Vote) -> QuorumCertificate {
+    fn forge_certificate(&mut self, vote: &Vote) -> QuorumCertificate {
         let quorum = self.signer.config.committee.size().quorum();
         let mut forged = self.memory.matching_votes(vote);
         // Keep one vote less than a quorum, or as many as a smaller committee would need.
@@ -128,13 +128,13 @@ impl Forger {
         forged
     }
 
-    fn certificates(&mut self, vote: &Vote) -> Message {
-        Message::Certificates(Certificates { high_qc: self.certificate(vote), high_tc: None })
+    fn forge_certificates_message(&mut self, vote: &Vote) -> Message {
+        Message::Certificates(Certificates { high_qc: self.forge_certificate(vote), high_tc: None })
     }
 
     /// Builds a proposal that extends a forged certificate.
     fn proposal(&mut self, vote: &Vote) -> Message {
-        let justify = self.certificate(vote);
+        let justify = self.forge_certificate(vote);
         let view = justify.view.next();
         let block = Arc::new(Block::new(view, self.signer.config.me, justify, Payload::new(Vec::new())));
         Message::Proposal(self.signer.proposal(block, None))
@@ -186,7 +186,7 @@ impl Forger {
 fn with_larger_s(signature: Signature) -> Signature {
     let mut bytes = *signature.as_bytes();
     let mut carry = 0_u16;
-    for (byte, add) in bytes[32..].iter_mut().zip(ORDER) {
+    for (byte, add) in bytes[32..].iter_mut().zip(GROUP_ORDER) {
         let sum = u16::from(*byte) + u16::from(add) + carry;
         *byte = sum.to_le_bytes()[0];
         carry = sum >> 8;
@@ -200,7 +200,7 @@ impl ByzantineBehaviour for Forger {
         if self.memory.may_add(&mut self.stream, FORGERIES_PER_MILLE)
             && let Some(message) = self.forge_message()
         {
-            self.extra.extend(self.signer.to_all(message));
+            self.extra.extend(self.signer.address_to_all_peers(message));
         }
         true
     }

@@ -48,7 +48,7 @@ impl ImpatientReplica {
         if view > self.last_timeout_view {
             self.last_timeout_view = view;
             let timeout = self.signer.timeout(view, high_qc, entry);
-            self.extra.extend(self.signer.to_all(Message::Timeout(timeout)));
+            self.extra.extend(self.signer.address_to_all_peers(Message::Timeout(timeout)));
         }
     }
 }

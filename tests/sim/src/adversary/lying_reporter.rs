@@ -94,7 +94,7 @@ impl LyingReporter {
         };
         let encoded = command.encode();
         let command = Command::new(encoded.head, encoded.body).expect("it is small");
-        self.extra.extend(self.signer.to_all(Message::Commands(vec![command])));
+        self.extra.extend(self.signer.address_to_all_peers(Message::Commands(vec![command])));
     }
 }
 
@@ -102,7 +102,7 @@ impl ByzantineBehaviour for LyingReporter {
     fn on_receive(&mut self, _from: ReplicaIndex, message: &Message) -> bool {
         let Message::Commands(commands) = message else { return true };
         for command in commands {
-            let report = match ControlCommand::decode(command.head(), &SharedBody::of(command.body())) {
+            let report = match ControlCommand::decode(command.head(), &SharedBody::new(command.body())) {
                 Ok(ControlCommand::Report { report, .. }) => report,
                 Ok(ControlCommand::OperatorRequest { envelope } | ControlCommand::Receipt { envelope }) => {
                     self.forge(&envelope);
@@ -124,7 +124,7 @@ impl ByzantineBehaviour for LyingReporter {
                 self.newest = Some(header.window);
                 for _ in 0..=self.stream.below(2) {
                     let lie = self.false_report(header.window, header.signed_at);
-                    self.extra.extend(self.signer.to_all(Message::Commands(vec![lie])));
+                    self.extra.extend(self.signer.address_to_all_peers(Message::Commands(vec![lie])));
                 }
             }
         }
@@ -142,10 +142,10 @@ impl ByzantineBehaviour for LyingReporter {
         };
         let signature = self.signer.config.key.sign(digest.as_bytes());
         let (signer, subject) = (self.signer.config.me, endorsement.subject.clone());
-        let statement = statements::pledge(&self.signer.config.committee, &subject, digest);
+        let statement = statements::endorsement(&self.signer.config.committee, &subject, digest);
         let pledge = self.signer.config.key.sign(&statement);
         let false_one = Endorsement { subject, digest, signer, signature, pledge };
-        self.extra.extend(self.signer.to_all(false_one));
+        self.extra.extend(self.signer.address_to_all_peers(false_one));
     }
 
     fn adds(&mut self) -> Vec<AddressedPayload> {

@@ -109,7 +109,7 @@ impl LyingSyncPeer {
 }
 
 impl LyingSyncPeer {
-    fn remember(&mut self, checkpoint: &StableCheckpoint) {
+    fn remember_checkpoint(&mut self, checkpoint: &StableCheckpoint) {
         self.checkpoints.push_back(checkpoint.clone());
         if self.checkpoints.len() > REMEMBERED_CHECKPOINTS {
             self.checkpoints.pop_front();
@@ -142,11 +142,11 @@ impl LyingSyncPeer {
     }
 
     /// Sometimes broadcasts a vote for the same checkpoint as a peer's, but with a different state.
-    fn contradict(&mut self, checkpoint: &Checkpoint) {
+    fn broadcast_conflicting_checkpoint(&mut self, checkpoint: &Checkpoint) {
         let other = Checkpoint { state: false_state().id(), ..*checkpoint };
         let vote = self.signer.checkpoint(other);
         if self.memory.may_add(&mut self.stream, 200) {
-            self.extra.extend(self.signer.to_all(Message::CheckpointVote(vote)));
+            self.extra.extend(self.signer.address_to_all_peers(Message::CheckpointVote(vote)));
         }
     }
 
@@ -167,7 +167,7 @@ impl LyingSyncPeer {
         let ChunkRequest { height, root, first } = *request;
         let bytes: Arc<[u8]> = vec![7; self.stream.index(300)].into();
         let leaves = vec![Digest::of(&bytes); 1 + self.stream.index(9)];
-        let proof = InclusionProof::of(&leaves, 0).expect("there is a leaf");
+        let proof = InclusionProof::for_leaf(&leaves, 0).expect("there is a leaf");
         let chunks = vec![ProvenChunk { bytes, proof }; 1 + self.stream.index(4)];
         Message::Chunks(Chunks { height, root, first, chunks })
     }
@@ -187,16 +187,16 @@ impl LyingSyncPeer {
 }
 
 fn false_state() -> StateSnapshot {
-    StateSnapshot::cut(&[1; 1_000], 100).expect("it is small")
+    StateSnapshot::with_chunk_size(&[1; 1_000], 100).expect("it is small")
 }
 
 impl ByzantineBehaviour for LyingSyncPeer {
     fn on_receive(&mut self, from: ReplicaIndex, message: &Message) -> bool {
         if let Message::Checkpoint(checkpoint) | Message::Gone(GoneResponse { checkpoint, .. }) = message {
-            self.remember(checkpoint);
+            self.remember_checkpoint(checkpoint);
         }
         if let Message::CheckpointVote(vote) = message {
-            self.contradict(&vote.checkpoint);
+            self.broadcast_conflicting_checkpoint(&vote.checkpoint);
         }
         if let Message::ChunkRequest(request) = message {
             self.answer_chunk_request(from, request);
@@ -227,7 +227,7 @@ impl ByzantineBehaviour for LyingSyncPeer {
     fn commits(&mut self, committed: CommittedBlock) {
         if self.memory.may_add(&mut self.stream, 100) {
             let forged = self.forge_checkpoint(committed);
-            self.extra.extend(self.signer.to_all(Message::Checkpoint(forged)));
+            self.extra.extend(self.signer.address_to_all_peers(Message::Checkpoint(forged)));
         }
     }
 

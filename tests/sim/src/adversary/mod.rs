@@ -63,7 +63,7 @@ use crate::{rng::Stream, wire::SimMessage};
 use quorate_consensus::{Command, Config};
 use quorate_types::{Protocol, ReplicaIndex};
 
-pub use reporting::reporting;
+pub use reporting::with_reports;
 pub use twin::{TwinSchedule, TwinSide};
 
 /// A Byzantine replica. All times are in milliseconds.
@@ -168,7 +168,7 @@ pub fn adversary(
 ) -> Box<dyn Adversary> {
     let signer = AdversarySigner::new(config.clone());
     if config.committee.protocol() == Protocol::Pbft
-        && let Some(trick) = PbftAttack::of(kind)
+        && let Some(trick) = PbftAttack::for_adversary(kind)
     {
         return Box::new(Puppeteer::new(config, PbftAdversary::new(trick, signer, stream)));
     }

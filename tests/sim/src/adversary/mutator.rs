@@ -17,7 +17,7 @@ use quorate_consensus::{Message, Proposal, Timeout, Vote, certify::Endorsement};
 use quorate_types::ReplicaIndex;
 
 /// The maximum number of attempts to find a mutation that still decodes.
-const TRIES: usize = 8;
+const MAX_MUTATION_ATTEMPTS: usize = 8;
 
 /// The probability, per mille, that an outgoing message is mutated.
 const MUTATED_PER_MILLE: u64 = 400;
@@ -45,9 +45,12 @@ impl Mutator {
         Self { signer, stream, memory: MessageHistory::default(), extra: Vec::new(), command_mutations: 0 }
     }
 
-    fn mutated<T: BorshSerialize + BorshDeserialize + PartialEq>(&mut self, message: &T) -> Option<T> {
+    fn flip_random_bit<T: BorshSerialize + BorshDeserialize + PartialEq>(
+        &mut self,
+        message: &T,
+    ) -> Option<T> {
         let bytes = borsh::to_vec(message).expect("writing to memory does not fail");
-        (0..TRIES).find_map(|_| {
+        (0..MAX_MUTATION_ATTEMPTS).find_map(|_| {
             let mut changed = bytes.clone();
             let index = self.stream.index(changed.len());
             changed[index] ^= 1 << self.stream.below(8);
@@ -62,7 +65,7 @@ impl Mutator {
                 return None;
             }
         }
-        self.mutated(message)
+        self.flip_random_bit(message)
     }
 
     /// Re-signs a mutated message with the adversary's key, so that the signature is valid.
@@ -97,7 +100,7 @@ impl ByzantineBehaviour for Mutator {
         if self.memory.may_add(&mut self.stream, FORWARDED_PER_MILLE)
             && let Some(mutated) = self.mutated_message(message)
         {
-            self.extra.extend(self.signer.to_all(mutated));
+            self.extra.extend(self.signer.address_to_all_peers(mutated));
         }
         true
     }
@@ -105,8 +108,9 @@ impl ByzantineBehaviour for Mutator {
     fn on_endorsement(&mut self, endorsement: &Endorsement) {
         if self.memory.may_add(&mut self.stream, FORWARDED_PER_MILLE) {
             let own = Endorsement { signer: self.signer.config.me, ..endorsement.clone() };
-            let mutated = self.mutated(&own);
-            self.extra.extend(mutated.into_iter().flat_map(|mutated| self.signer.to_all(mutated)));
+            let mutated = self.flip_random_bit(&own);
+            self.extra
+                .extend(mutated.into_iter().flat_map(|mutated| self.signer.address_to_all_peers(mutated)));
         }
     }
 

@@ -52,7 +52,7 @@ pub(super) enum PbftAttack {
 
 impl PbftAttack {
     /// Returns the PBFT attack for this kind of adversary, or `None` if it behaves as it does under HotStuff.
-    pub(super) const fn of(kind: AdversaryKind) -> Option<Self> {
+    pub(super) const fn for_adversary(kind: AdversaryKind) -> Option<Self> {
         match kind {
             AdversaryKind::EquivocatingLeader => Some(Self::TwoProposals),
             AdversaryKind::DoubleVoter => Some(Self::TwoVotes),
@@ -136,7 +136,7 @@ impl PbftAdversary {
         other
     }
 
-    fn two_proposals(&mut self, to: ReplicaIndex, message: PbftMessage) -> Vec<PbftMessage> {
+    fn equivocate_on_proposals(&mut self, to: ReplicaIndex, message: PbftMessage) -> Vec<PbftMessage> {
         if let PbftMessage::PrePrepare(first) = &message {
             let other = PbftMessage::PrePrepare(self.conflicting_proposal(first));
             let slot = (first.prepare.view, first.prepare.height);
@@ -159,7 +159,7 @@ impl PbftAdversary {
         vec![message]
     }
 
-    fn two_votes(&mut self, message: PbftMessage) -> Vec<PbftMessage> {
+    fn equivocate_on_votes(&mut self, message: PbftMessage) -> Vec<PbftMessage> {
         let (PbftMessage::Prepare(vote) | PbftMessage::Commit(vote)) = &message else { return vec![message] };
         let Vote { view, height, block, .. } = *vote;
         let nothing = Digest::of(block.as_bytes());
@@ -179,7 +179,7 @@ impl PbftAdversary {
         self.signer.view_change(view, decided, None)
     }
 
-    fn hidden_commit(&mut self, to: ReplicaIndex, message: PbftMessage) -> Vec<PbftMessage> {
+    fn hide_commit(&mut self, to: ReplicaIndex, message: PbftMessage) -> Vec<PbftMessage> {
         match &message {
             PbftMessage::Commit(vote) => {
                 if vote.view > self.victim.0 {
@@ -203,7 +203,7 @@ impl PbftAdversary {
         }
     }
 
-    fn stale_view(&mut self, message: PbftMessage) -> Vec<PbftMessage> {
+    fn start_stale_view(&mut self, message: PbftMessage) -> Vec<PbftMessage> {
         if let PbftMessage::NewView(honest) = &message
             && self.stream.chance(700)
         {
@@ -281,7 +281,7 @@ impl PbftAdversary {
             let prepare = self.signer.prepare(next, block.height(), block.id());
             let proposal = PbftMessage::PrePrepare(PrePrepare { block, prepare });
             for output in [&new_view, &proposal] {
-                self.extra.extend(self.signer.to_all(Message::Pbft(output.clone())));
+                self.extra.extend(self.signer.address_to_all_peers(Message::Pbft(output.clone())));
             }
         }
         new_view
@@ -304,7 +304,7 @@ impl PbftAdversary {
         self.signer.view_change(view.next(), decided, Some(prepared))
     }
 
-    fn flood(&mut self) -> PbftMessage {
+    fn flood_message(&mut self) -> PbftMessage {
         let (far, near) = (self.stream.next(), self.stream.below(40));
         let (view, height) = if self.stream.chance(500) { (far, near) } else { (near, far) };
         let (view, height) = (View::new(view), Height::new(height));
@@ -318,7 +318,7 @@ impl PbftAdversary {
     }
 
     /// Returns a received message, either unchanged or with its signature attached to different content.
-    fn replayed(&mut self) -> Option<PbftMessage> {
+    fn pick_replay(&mut self) -> Option<PbftMessage> {
         let Message::Pbft(received) = self.memory.random_message(&mut self.stream)? else { return None };
         Some(match (received, self.stream.below(5)) {
             (PbftMessage::Prepare(vote), 0) => PbftMessage::Commit(vote),
@@ -351,8 +351,8 @@ impl PbftAdversary {
         };
         let added = match (self.trick, vote) {
             (PbftAttack::Forgery, Some(vote)) => Some(self.forge_message(&vote)),
-            (PbftAttack::Flood, _) => Some(self.flood()),
-            (PbftAttack::Replay, _) => self.replayed(),
+            (PbftAttack::Flood, _) => Some(self.flood_message()),
+            (PbftAttack::Replay, _) => self.pick_replay(),
             (PbftAttack::TwoVotes, Some(vote)) => {
                 Some(PbftMessage::Commit(self.signer.vote(vote.view, vote.height, vote.block)))
             }
@@ -386,7 +386,8 @@ impl ByzantineBehaviour for PbftAdversary {
         {
             self.requested_view = status.view.next();
             let change = self.signer.view_change(self.requested_view, status.decided.clone(), None);
-            self.extra.extend(self.signer.to_all(Message::Pbft(PbftMessage::ViewChange(change))));
+            self.extra
+                .extend(self.signer.address_to_all_peers(Message::Pbft(PbftMessage::ViewChange(change))));
         }
         if self.memory.may_add(&mut self.stream, ADDED_PER_MILLE) {
             self.queue_extra_message(from, message);
@@ -397,10 +398,10 @@ impl ByzantineBehaviour for PbftAdversary {
     fn on_send(&mut self, to: ReplicaIndex, message: Message) -> Vec<Message> {
         let Message::Pbft(honest) = message else { return vec![message] };
         let output = match self.trick {
-            PbftAttack::TwoProposals => self.two_proposals(to, honest),
-            PbftAttack::TwoVotes => self.two_votes(honest),
-            PbftAttack::HiddenCommit => self.hidden_commit(to, honest),
-            PbftAttack::StaleView => self.stale_view(honest),
+            PbftAttack::TwoProposals => self.equivocate_on_proposals(to, honest),
+            PbftAttack::TwoVotes => self.equivocate_on_votes(honest),
+            PbftAttack::HiddenCommit => self.hide_commit(to, honest),
+            PbftAttack::StaleView => self.start_stale_view(honest),
             PbftAttack::Impatience if matches!(honest, PbftMessage::Prepare(_) | PbftMessage::Commit(_)) => {
                 Vec::new()
             }

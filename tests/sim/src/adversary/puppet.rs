@@ -34,12 +34,12 @@ impl Puppet {
     }
 
     /// Takes the blocks committed since the last call.
-    pub(super) fn committed(&mut self) -> Vec<CommittedBlock> {
+    pub(super) fn take_committed_blocks(&mut self) -> Vec<CommittedBlock> {
         std::mem::take(&mut self.committed)
     }
 
     /// Takes the messages that an honest replica would send now, each with its recipient.
-    pub(super) fn messages(&mut self) -> Vec<(ReplicaIndex, Message)> {
+    pub(super) fn take_messages(&mut self) -> Vec<(ReplicaIndex, Message)> {
         let mut messages = Vec::new();
         while let Some(output) = self.core.poll_output() {
             match output {

@@ -104,8 +104,11 @@ impl<B: ByzantineBehaviour> Adversary for Puppeteer<B> {
 
     fn letters(&mut self) -> Vec<SimMessage> {
         let mut output = Vec::new();
-        let honest = self.puppet.messages();
-        self.puppet.committed().into_iter().for_each(|committed| self.behaviour.commits(committed));
+        let honest = self.puppet.take_messages();
+        self.puppet
+            .take_committed_blocks()
+            .into_iter()
+            .for_each(|committed| self.behaviour.commits(committed));
         for (to, message) in honest {
             let instead = self.behaviour.on_send(to, message).into_iter();
             output.extend(instead.map(|message| (to, WirePayload::Consensus(message))));

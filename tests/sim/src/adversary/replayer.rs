@@ -77,7 +77,7 @@ impl Replayer {
         made
     }
 
-    fn replayed(&mut self) -> Option<Message> {
+    fn pick_replay(&mut self) -> Option<Message> {
         match self.stream.below(10) {
             0..=2 => self.memory.random_message(&mut self.stream),
             3 => self.memory.any_vote(&mut self.stream).map(|vote| self.altered_vote(&vote)),
@@ -171,7 +171,7 @@ impl ByzantineBehaviour for Replayer {
         if self.memory.may_add(&mut self.stream, REPLAYS_PER_MILLE) {
             let peers = self.signer.peers();
             let to: ReplicaIndex = peers[self.stream.index(peers.len())];
-            let message = self.replayed();
+            let message = self.pick_replay();
             self.extra.extend(message.map(|message| (to, message.into())));
         }
         true
@@ -180,7 +180,7 @@ impl ByzantineBehaviour for Replayer {
     fn on_endorsement(&mut self, endorsement: &Endorsement) {
         if self.memory.may_add(&mut self.stream, REPLAYS_PER_MILLE) {
             let moved = self.altered_endorsement(endorsement);
-            self.extra.extend(self.signer.to_all(moved));
+            self.extra.extend(self.signer.address_to_all_peers(moved));
         }
     }
 

@@ -19,14 +19,14 @@ struct ReportingAdversary {
 
 /// Wraps an adversary so that it also submits reports.
 #[must_use]
-pub fn reporting(inner: Box<dyn Adversary>, config: Config) -> Box<dyn Adversary> {
+pub fn with_reports(inner: Box<dyn Adversary>, config: Config) -> Box<dyn Adversary> {
     Box::new(ReportingAdversary { inner, config, newest: None })
 }
 
 impl ReportingAdversary {
     fn copy_report(&mut self, received: &Command) -> Option<Command> {
         let ControlCommand::Report { report, summary } =
-            ControlCommand::decode(received.head(), &SharedBody::of(received.body())).ok()?
+            ControlCommand::decode(received.head(), &SharedBody::new(received.body())).ok()?
         else {
             return None;
         };

@@ -23,7 +23,7 @@ impl SelectiveSender {
         Self { signer, stream, view: View::ZERO, recipients: BTreeSet::new() }
     }
 
-    fn enter(&mut self, view: View) {
+    fn enter_view(&mut self, view: View) {
         if view > self.view {
             self.view = view;
             let peers = self.signer.peers().into_iter();
@@ -35,12 +35,12 @@ impl SelectiveSender {
 impl ByzantineBehaviour for SelectiveSender {
     fn on_send(&mut self, to: ReplicaIndex, message: Message) -> Vec<Message> {
         if let Message::Proposal(proposal) = &message {
-            self.enter(proposal.block.view());
+            self.enter_view(proposal.block.view());
         }
         if let Message::Pbft(PbftMessage::PrePrepare(proposal)) = &message {
-            self.enter(proposal.prepare.view);
+            self.enter_view(proposal.prepare.view);
         }
-        voted_view(&message).into_iter().for_each(|view| self.enter(view));
+        voted_view(&message).into_iter().for_each(|view| self.enter_view(view));
         if self.recipients.contains(&to) { vec![message] } else { Vec::new() }
     }
 }

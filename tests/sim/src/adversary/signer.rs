@@ -27,7 +27,7 @@ impl AdversarySigner {
         self.config.committee.replicas().filter(|peer| *peer != self.config.me).collect()
     }
 
-    pub(super) fn to_all(&self, words: impl Into<WirePayload>) -> Vec<AddressedPayload> {
+    pub(super) fn address_to_all_peers(&self, words: impl Into<WirePayload>) -> Vec<AddressedPayload> {
         let words = words.into();
         self.peers().into_iter().map(|to| (to, words.clone())).collect()
     }

@@ -59,8 +59,11 @@ impl StaleProposer {
             3 => honest.entry.clone().map(|entry| self.with_lower_high_qc(entry)),
             _ => None,
         };
-        let justify =
-            if is_chained && entry.is_some() { self.recent() } else { self.justification(entry.as_ref()) };
+        let justify = if is_chained && entry.is_some() {
+            self.recent_certificate()
+        } else {
+            self.justification(entry.as_ref())
+        };
         let payload = Payload::new(vec![self.inventor.command(&mut self.stream)]);
         let block = Arc::new(Block::new(honest.block.view(), self.signer.config.me, justify, payload));
         let made = self.signer.proposal(block, entry);
@@ -79,7 +82,7 @@ impl StaleProposer {
     }
 
     /// Returns one of the most recent certificates, excluding the latest.
-    fn recent(&mut self) -> QuorumCertificate {
+    fn recent_certificate(&mut self) -> QuorumCertificate {
         let older = self.certificates.len().saturating_sub(1);
         let back = self.stream.index(older.clamp(1, 4));
         self.certificates[older.saturating_sub(1 + back)].clone()
@@ -90,7 +93,7 @@ impl StaleProposer {
         self.certificates.iter().find(|known| known.height == of.height && known.view < of.view)
     }
 
-    fn keep(&mut self, certificate: QuorumCertificate) {
+    fn remember_certificate(&mut self, certificate: QuorumCertificate) {
         if self.certificates.iter().any(|known| known.same_statement(&certificate)) {
             return;
         }
@@ -111,7 +114,7 @@ impl StaleProposer {
 impl ByzantineBehaviour for StaleProposer {
     fn on_receive(&mut self, _from: ReplicaIndex, message: &Message) -> bool {
         if let Message::Proposal(proposal) = message {
-            self.keep(proposal.block.justify().clone());
+            self.remember_certificate(proposal.block.justify().clone());
             if proposal.entry.is_some() {
                 self.entry.clone_from(&proposal.entry);
             }
@@ -120,7 +123,7 @@ impl ByzantineBehaviour for StaleProposer {
         if let Message::Vote(vote) = message
             && let Some(certificate) = self.memory.try_certify(vote, &self.signer)
         {
-            self.keep(certificate);
+            self.remember_certificate(certificate);
         }
         true
     }

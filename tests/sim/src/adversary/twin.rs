@@ -112,7 +112,7 @@ impl Adversary for Twin {
         let from = self.config.me;
         let mut letters = Vec::new();
         for side in [TwinSide::Left, TwinSide::Right] {
-            for (to, message) in self.puppet(side).messages() {
+            for (to, message) in self.puppet(side).take_messages() {
                 if self.side_of(to).is_some_and(|other| other != side) {
                     continue;
                 }

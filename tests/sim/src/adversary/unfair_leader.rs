@@ -117,8 +117,8 @@ impl Adversary for UnfairLeader {
     }
 
     fn letters(&mut self) -> Vec<SimMessage> {
-        let mut messages = self.puppet.messages();
-        drop(self.puppet.committed());
+        let mut messages = self.puppet.take_messages();
+        drop(self.puppet.take_committed_blocks());
         // The peers already received the large commands in the batches.
         messages.retain(|(_, message)| {
             self.trick != UnfairStrategy::Hoards || !matches!(message, Message::Commands(_))

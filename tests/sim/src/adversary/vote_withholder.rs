@@ -21,7 +21,7 @@ impl VoteWithholder {
         Self { stream, send_rate: (View::ZERO, 0) }
     }
 
-    fn sends(&mut self, view: View) -> bool {
+    fn should_send(&mut self, view: View) -> bool {
         if view != self.send_rate.0 {
             let per_mille = [0, 0, 300, 1000][self.stream.index(4)];
             self.send_rate = (view, per_mille);
@@ -32,7 +32,7 @@ impl VoteWithholder {
 
 impl ByzantineBehaviour for VoteWithholder {
     fn on_send(&mut self, _to: ReplicaIndex, message: Message) -> Vec<Message> {
-        let sent = voted_view(&message).is_none_or(|view| self.sends(view));
+        let sent = voted_view(&message).is_none_or(|view| self.should_send(view));
         if sent { vec![message] } else { Vec::new() }
     }
 }

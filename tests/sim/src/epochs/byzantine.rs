@@ -40,7 +40,7 @@ impl ByzantineMember {
     }
 
     /// Starts an adversary for an epoch in which this member is in the committee.
-    pub(super) fn enter(&mut self, epoch: u64, config: Config) {
+    pub(super) fn enter_epoch(&mut self, epoch: u64, config: Config) {
         let stream = Stream::new(self.seed, Cause::Adversary, epoch);
         self.adversaries
             .entry(epoch)
@@ -87,19 +87,19 @@ impl ByzantineMember {
     pub(super) fn forged_ending(&self, before: &VerifiedRoot, chance: &mut Stream) -> EpochEndProof {
         let epoch = before.committee().epoch();
         let ends = UnixMillis::new(u64::MAX - 7);
-        let next = |members: &[u8]| roots::next(before, members, ends, None);
+        let next = |members: &[u8]| roots::next_root_envelope(before, members, ends, None);
         let alone = next(&[self.who]);
-        let signed =
-            VerifiedRoot::following(before.as_predecessor(), &alone).expect("the owner signed the root");
+        let signed = VerifiedRoot::verify_successor(before.as_predecessor(), &alone)
+            .expect("the owner signed the root");
         let received = self.checkpoints.get(&epoch.number());
         match (chance.index(4), received) {
             // A root that the owners signed but that was never ordered.
-            (0, _) => EpochEndProof::lost(&signed),
+            (0, _) => EpochEndProof::from_recovery_root(&signed),
             // A certified checkpoint from the middle of the epoch.
-            (1, Some((checkpoint, state))) => certified(checkpoint.clone(), state),
+            (1, Some((checkpoint, state))) => certified_end_proof(checkpoint.clone(), state),
             // A certified checkpoint, paired with a root in which all its signers remain members.
             (2, Some((checkpoint, _))) => {
-                certified(checkpoint.clone(), &ending_snapshot(&next(&members_of(before))))
+                certified_end_proof(checkpoint.clone(), &ending_snapshot(&next(&members_of(before))))
             }
             // An ending signed only by the Byzantine member.
             _ => {
@@ -117,7 +117,7 @@ impl ByzantineMember {
                 let signatures: Vec<_> = me.map(|me| (me, signature)).into_iter().collect();
                 let certificate = CheckpointCertificate { checkpoint, signatures: signatures.clone() };
                 let qc = QuorumCertificate { view, height: checkpoint.height, signatures, ..genesis };
-                certified(StableCheckpoint { certificate, qc }, &state)
+                certified_end_proof(StableCheckpoint { certificate, qc }, &state)
             }
         }
     }
@@ -125,12 +125,13 @@ impl ByzantineMember {
 
 /// Builds a snapshot in which the epoch ended with the root `next`.
 fn ending_snapshot(next: &[u8]) -> StateSnapshot {
-    StateSnapshot::of_chunks(vec![EpochEndProof::chunk(next.to_vec()).into()]).expect("it is small")
+    StateSnapshot::from_chunks(vec![EpochEndProof::encode_next_root_chunk(next.to_vec()).into()])
+        .expect("it is small")
 }
 
-fn certified(last: StableCheckpoint, state: &StateSnapshot) -> EpochEndProof {
+fn certified_end_proof(last: StableCheckpoint, state: &StateSnapshot) -> EpochEndProof {
     let leaves: Vec<_> = state.chunks().iter().map(|chunk| leaf_hash(chunk)).collect();
-    let proof = InclusionProof::of(&leaves, 0).expect("it has chunks");
+    let proof = InclusionProof::for_leaf(&leaves, 0).expect("it has chunks");
     let bytes = Arc::clone(&state.chunks()[0]);
     EpochEndProof::Certified { last: Box::new(last), next: ProvenChunk { bytes, proof } }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::{
     COMMITTEES, EPOCH_MS, EpochMember, EpochSimulation, OFFLINE_MEMBER, POLL_INTERVAL_MS,
-    roots::{self, member_at, members_of, public},
+    roots::{self, member_at, members_of, public_key},
 };
 use crate::{
     disk::Crash,
@@ -48,7 +48,7 @@ pub(super) enum EpochEvent {
 impl EpochSimulation {
     pub(super) fn handle_event(&mut self, event: EpochEvent) -> Result<(), String> {
         match event {
-            EpochEvent::Arrive { epoch, from, to, words } => self.arrive(epoch, from, to, *words),
+            EpochEvent::Arrive { epoch, from, to, words } => self.deliver_message(epoch, from, to, *words),
             EpochEvent::Connect { epoch, at, peer } => self.connect(epoch, at, peer),
             EpochEvent::Wake(who) => {
                 let now_ms = self.now_ms;
@@ -89,8 +89,8 @@ impl EpochSimulation {
     }
 
     fn connect(&mut self, epoch: u64, at: u8, peer: u8) -> Result<(), String> {
-        let root = self.actual_roots.of(Epoch::new(epoch)).cloned();
-        let index = root.and_then(|root| root.committee().index_of(public(peer)));
+        let root = self.actual_roots.for_epoch(Epoch::new(epoch)).cloned();
+        let index = root.and_then(|root| root.committee().index_of(public_key(peer)));
         let (index, now_ms) =
             (index.ok_or("a connection came from a replica outside the committee")?, self.now_ms);
         if self.is_byzantine(at) {
@@ -101,20 +101,20 @@ impl EpochSimulation {
         } else if self.members.get(&at).is_some_and(|member| member.epoch() == epoch)
             && let Some(node) = self.node(at)
         {
-            node.connected(now_ms, index).map_err(|error| error.to_string())?;
+            node.on_connected(now_ms, index).map_err(|error| error.to_string())?;
         }
         self.drain_outputs(at)
     }
 
-    fn arrive(&mut self, epoch: u64, from: u8, to: u8, words: WirePayload) -> Result<(), String> {
+    fn deliver_message(&mut self, epoch: u64, from: u8, to: u8, words: WirePayload) -> Result<(), String> {
         let root = self
             .actual_roots
-            .of(Epoch::new(epoch))
+            .for_epoch(Epoch::new(epoch))
             .cloned()
             .ok_or("a message belongs to an unknown epoch")?;
         let index = |who: u8| {
             root.committee()
-                .index_of(public(who))
+                .index_of(public_key(who))
                 .ok_or("a message's sender or recipient is not in the committee")
         };
         let (indices, now_ms) = ((index(from)?, index(to)?), self.now_ms);
@@ -156,7 +156,7 @@ impl EpochSimulation {
         let Some(member) = self.members.get(&to).filter(|member| member.epoch() > epoch) else {
             return Ok(());
         };
-        let from = member.root().committee().index_of(public(from));
+        let from = member.root().committee().index_of(public_key(from));
         let now_ms = self.now_ms;
         if let (Some(from), WirePayload::Consensus(message), true) = (from, words, self.rng.chance(200))
             && let Some(node) = self.node(to)
@@ -176,13 +176,13 @@ impl EpochSimulation {
             let forged = traitor.forged_ending(&root, &mut self.rng);
             self.stats.lies += 1;
             // The Byzantine member's ending may happen to be valid.
-            return if self.deliver_ending(to, &forged, true)? { self.enter(to, None) } else { Ok(()) };
+            return if self.deliver_ending(to, &forged, true)? { self.enter_epoch(to, None) } else { Ok(()) };
         }
         let knows = self.members.get(&by).filter(|member| !member.is_gone).map_or(0, EpochMember::epoch);
         let mut is_news = false;
         // A joining member keeps requesting endings until it reaches its first epoch.
         while let Some(listener) = self.members.get(&to).filter(|listener| listener.epoch() < knows)
-            && (!is_news || listener.chain.role(public(to)) == EpochRole::Outsider)
+            && (!is_news || listener.chain.role(public_key(to)) == EpochRole::Outsider)
         {
             let ending = self
                 .endings
@@ -196,7 +196,7 @@ impl EpochSimulation {
         }
         if is_news {
             self.stats.overtaken += 1;
-            return self.enter(to, None);
+            return self.enter_epoch(to, None);
         }
         Ok(())
     }
@@ -205,7 +205,7 @@ impl EpochSimulation {
     /// due, replicas may crash, and joining members check whether their epoch has started.
     fn tick(&mut self) -> Result<(), String> {
         self.push(POLL_INTERVAL_MS, EpochEvent::Beat);
-        let (newest, last) = (self.newest(), COMMITTEES.len() as u64);
+        let (newest, last) = (self.newest_epoch(), COMMITTEES.len() as u64);
         if self.now_ms < EPOCH_MS * (last + 1) || self.loss.awaits_recovery() {
             self.waiting.insert(self.next_command);
             self.next_command += 1;
@@ -217,7 +217,9 @@ impl EpochSimulation {
             // The owners may have signed two roots. The one that is ordered first takes effect.
             let ends = UnixMillis::new(u64::MAX - self.rng.below(2));
             let members = COMMITTEES[usize::try_from(newest).unwrap_or_default()];
-            bodies.push(EpochEndProof::chunk(roots::next(&root, members, ends, None)));
+            bodies.push(EpochEndProof::encode_next_root_chunk(roots::next_root_envelope(
+                &root, members, ends, None,
+            )));
         }
         let members = members_of(&root);
         let (at, now_ms) = (members[self.rng.index(members.len())], self.now_ms);
@@ -246,7 +248,7 @@ impl EpochSimulation {
     }
 
     fn maybe_crash(&mut self) {
-        let (newest, last) = (self.newest(), COMMITTEES.len() as u64);
+        let (newest, last) = (self.newest_epoch(), COMMITTEES.len() as u64);
         let is_down = |member: &EpochMember| member.node.is_some() && !member.is_up;
         // Stop injecting crashes once only the last epoch remains, so that the run can finish.
         let is_calm = self.now_ms > EPOCH_MS * (last + 2);
@@ -345,7 +347,7 @@ impl EpochSimulation {
         let (who, letters) = (traitor.who, traitor.take_messages());
         let wake_ms = traitor.next_wake_ms();
         for (epoch, letter) in letters {
-            let root = self.actual_roots.of(Epoch::new(epoch)).cloned();
+            let root = self.actual_roots.for_epoch(Epoch::new(epoch)).cloned();
             if let Some(to) = root.and_then(|root| member_at(&root, letter.to)) {
                 self.send(epoch, who, to, letter.words);
             }
@@ -380,10 +382,10 @@ impl EpochSimulation {
         }
         let wake_ms = node.next_wake_ms();
         if let Some(base) = node.final_checkpoint() {
-            let ending = EpochEndProof::of(&base)
+            let ending = EpochEndProof::from_checkpoint_record(&base)
                 .ok_or("an epoch ended, but its final state does not record the ending")?;
             self.deliver_ending(who, &ending, false)?;
-            return self.enter(who, Some(base.snapshot));
+            return self.enter_epoch(who, Some(base.snapshot));
         }
         if let Some(wake_ms) = wake_ms {
             self.push(wake_ms.saturating_sub(self.now_ms), EpochEvent::Wake(who));

@@ -7,7 +7,7 @@
 use super::{
     EpochSimulation,
     events::EpochEvent,
-    roots::{self, members_of, public},
+    roots::{self, members_of, public_key},
 };
 use quorate_cycle::{EndingError, EpochEndProof, EpochRole};
 use quorate_documents::root::RecoveryPoint;
@@ -21,7 +21,7 @@ impl EpochSimulation {
     /// members of the next committee have that proof.
     pub(super) fn hand_over(&mut self) {
         let is_leaving = |who: &u8| {
-            self.members[who].chain.role(public(*who)) == EpochRole::Former && !self.members[who].is_gone
+            self.members[who].chain.role(public_key(*who)) == EpochRole::Former && !self.members[who].is_gone
         };
         for leaver in Vec::from_iter(self.members.keys().copied().filter(is_leaving)) {
             let member = &self.members[&leaver];
@@ -37,7 +37,9 @@ impl EpochSimulation {
                     .retain(|_, event| !matches!(event, EpochEvent::Arrive { from, .. } if *from == leaver));
                 continue;
             }
-            for to in member.chain.roots().former().last().map(|root| members_of(root)).unwrap_or_default() {
+            for to in
+                member.chain.roots().earlier_roots().last().map(|root| members_of(root)).unwrap_or_default()
+            {
                 self.push(5, EpochEvent::SendEndProof { by: leaver, to });
             }
         }
@@ -55,10 +57,14 @@ impl EpochSimulation {
                 continue;
             };
             let recovery = RecoveryPoint { height, state: Digest::ZERO, chunks: 1, bytes: 1 };
-            let next = roots::next(member.root(), &[*who], UnixMillis::new(u64::MAX), Some(recovery));
+            let next =
+                roots::next_root_envelope(member.root(), &[*who], UnixMillis::new(u64::MAX), Some(recovery));
             let ending =
                 borsh::to_vec(&EpochEndProof::Lost { next }).expect("writing to memory does not fail");
-            if !matches!(member.chain.follow(&ending, progress), Err(EndingError::WouldRollBack { .. })) {
+            if !matches!(
+                member.chain.advance_epoch(&ending, progress),
+                Err(EndingError::WouldRollBack { .. })
+            ) {
                 return Err(format!(
                     "member {who} was rolled back to height {height} by an unnecessary recovery root"
                 ));

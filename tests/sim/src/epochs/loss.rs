@@ -42,7 +42,7 @@ pub(super) struct QuorumLoss {
 
 impl QuorumLoss {
     /// Chooses the lost members. The Byzantine member is one of them if it is still in the committee.
-    pub(super) fn of(traitor: Option<u8>) -> Self {
+    pub(super) fn choose_lost_members(traitor: Option<u8>) -> Self {
         let other = traitor.filter(|who| [4, 5].contains(who)).unwrap_or(5);
         Self { lost: [7, other], has_started: false, closings: Vec::new(), recovery_start: None }
     }
@@ -120,18 +120,18 @@ impl EpochSimulation {
         let left = members_of(&before).into_iter().filter(|who| !self.loss.lost.contains(who));
         let members: Vec<u8> = left.clone().chain(REPLACEMENT_MEMBERS).collect();
         let recovery = RecoveryPoint { height, state: id.root(), chunks: id.chunks(), bytes: id.bytes() };
-        let next = roots::next(&before, &members, UnixMillis::new(u64::MAX), Some(recovery));
-        let next =
-            VerifiedRoot::following(before.as_predecessor(), &next).map_err(|error| error.to_string())?;
+        let next = roots::next_root_envelope(&before, &members, UnixMillis::new(u64::MAX), Some(recovery));
+        let next = VerifiedRoot::verify_successor(before.as_predecessor(), &next)
+            .map_err(|error| error.to_string())?;
         let begins =
             next.committee().origin().ok_or("the recovery epoch has no initial state")?.start_height();
         self.loss.recovery_start = Some((begins.number(), applied));
-        let ending = EpochEndProof::lost(&next);
+        let ending = EpochEndProof::from_recovery_root(&next);
         let holder = member_at(&before, closing.vote.voter)
             .ok_or("a closing statement was signed by a replica outside the committee")?;
         for who in left.collect::<Vec<_>>() {
             self.deliver_ending(who, &ending, false)?;
-            self.enter(who, (who == holder).then(|| state.clone()))?;
+            self.enter_epoch(who, (who == holder).then(|| state.clone()))?;
         }
         Ok(())
     }

@@ -22,7 +22,7 @@ static PUBLIC_KEYS: LazyLock<Vec<PublicKey>> =
     LazyLock::new(|| (0..10).map(|member| key(member).public()).collect());
 
 /// Returns a member's public key.
-pub(super) fn public(member: u8) -> &'static PublicKey {
+pub(super) fn public_key(member: u8) -> &'static PublicKey {
     &PUBLIC_KEYS[usize::from(member)]
 }
 
@@ -38,14 +38,14 @@ pub(super) fn members_of(root: &VerifiedRoot) -> Vec<u8> {
 }
 
 /// Builds the root of the first epoch with the given members.
-pub(super) fn first(members: &[u8]) -> VerifiedRoot {
+pub(super) fn first_root(members: &[u8]) -> VerifiedRoot {
     let replicas = members.iter().map(|member| RootReplica { address: None, ..replica(*member) }).collect();
     let root = Root {
         v: 1,
         cluster: Digest::ZERO,
         epoch: Epoch::new(1),
         replicas,
-        owners: vec![RootOwner { name: OWNER.to_owned(), ed25519: raw(&owner()) }],
+        owners: vec![RootOwner { name: OWNER.to_owned(), ed25519: public_key_bytes(&owner()) }],
         operators: Vec::new(),
         owner_threshold: 1,
         genesis: Digest::ZERO,
@@ -57,19 +57,19 @@ pub(super) fn first(members: &[u8]) -> VerifiedRoot {
         recovery: None,
         standby: false,
     };
-    VerifiedRoot::first(&signed(&root)).expect("the owner signed the root")
+    VerifiedRoot::verify_first(&sign_root(&root)).expect("the owner signed the root")
 }
 
 /// Builds the signed envelope of the next root with the given members. Competing roots for one epoch differ
 /// in their expiry time, `ends`.
-pub(super) fn next(
+pub(super) fn next_root_envelope(
     before: &VerifiedRoot,
     members: &[u8],
     ends: UnixMillis,
     recovery: Option<RecoveryPoint>,
 ) -> Vec<u8> {
     let committee = before.committee();
-    signed(&Root {
+    sign_root(&Root {
         v: 2,
         cluster: committee.cluster(),
         epoch: committee.epoch().next(),
@@ -89,7 +89,7 @@ fn protocol_of(epoch: Epoch) -> Protocol {
     Protocol::ALL[(epoch + 1) % Protocol::ALL.len()]
 }
 
-fn signed(root: &Root) -> Vec<u8> {
+fn sign_root(root: &Root) -> Vec<u8> {
     let (body, owner) = (root.to_bytes(), owner());
     let signature = owner.sign(&pae(ROOT_TYPE, &body));
     Envelope::new(ROOT_TYPE, body, vec![(owner.public().id(), signature)]).to_json()
@@ -99,12 +99,12 @@ fn replica(member: u8) -> RootReplica {
     let key = key(member);
     RootReplica {
         keyid: key.public().id(),
-        ed25519: raw(&key),
+        ed25519: public_key_bytes(&key),
         owner: OWNER.to_owned(),
         address: Some(format!("10.0.0.{member}:7100")),
     }
 }
 
-fn raw(key: &SecretKey) -> Digest {
+fn public_key_bytes(key: &SecretKey) -> Digest {
     Digest::from_bytes(key.public().to_bytes())
 }

@@ -31,7 +31,7 @@ impl SentPbftMessages {
 }
 
 impl Invariants {
-    pub(super) fn honest_sent_in_pbft(
+    pub(super) fn check_honest_pbft_message(
         &mut self,
         replica: ReplicaIndex,
         message: &PbftMessage,

@@ -31,7 +31,12 @@ pub(super) struct SentMessages {
 impl Invariants {
     /// Checks a message that an honest replica sent. `disk` is `None` if its disk was damaged, in which case
     /// it may equivocate.
-    pub fn honest_sent(&mut self, replica: ReplicaIndex, words: &WirePayload, disk: Option<&SimDisk>) {
+    pub fn check_honest_message(
+        &mut self,
+        replica: ReplicaIndex,
+        words: &WirePayload,
+        disk: Option<&SimDisk>,
+    ) {
         let Some(disk) = disk else {
             if let WirePayload::Consensus(
                 Message::Proposal(Proposal { block, .. })
@@ -65,7 +70,7 @@ impl Invariants {
             Message::Checkpoint(checkpoint) | Message::Gone(GoneResponse { checkpoint, .. }) => {
                 self.check_checkpoint(replica, checkpoint);
             }
-            Message::Pbft(message) => self.honest_sent_in_pbft(replica, message, disk),
+            Message::Pbft(message) => self.check_honest_pbft_message(replica, message, disk),
             Message::Certificates(_)
             | Message::BlockRequest(_)
             | Message::BlockResponse(_)
@@ -133,7 +138,9 @@ impl Invariants {
         command: &Command,
         disk: &SimDisk,
     ) {
-        let Some(report) = quorate_knowledge::log::command::ControlCommand::report_in(command.head()) else {
+        let Some(report) =
+            quorate_knowledge::log::command::ControlCommand::decode_report_header(command.head())
+        else {
             return;
         };
         // A replica also forwards commands from peers, including ones that an adversary forged in its name.

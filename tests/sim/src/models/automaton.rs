@@ -189,7 +189,7 @@ impl Automaton {
         if let Some(step) = self.steps.get(&(state, now, event)) {
             return step.clone();
         }
-        let mut next = self.local(state).clone();
+        let mut next = self.replica_state(state).clone();
         self.handle(&mut next, now, event);
         let step = self.settle(next, now);
         self.steps.insert((state, now, event), step.clone());
@@ -200,7 +200,7 @@ impl Automaton {
     /// journal, learns of a higher certificate, or restarts. A timer event fires after all running timers
     /// have expired.
     pub fn react(&mut self, state: ReplicaStateId, events: &[ModelEvent]) -> Option<ModelTransition> {
-        let mut next = self.local(state).clone();
+        let mut next = self.replica_state(state).clone();
         let progress = |local: &ModelReplica| (local.core.high_qc().get().height, local.restarts);
         for event in events {
             let ends = next.core.next_timeout().filter(|_| *event == ModelEvent::Timer);
@@ -208,7 +208,7 @@ impl Automaton {
         }
         let outputs: Vec<_> = std::iter::from_fn(|| next.core.poll_output()).collect();
         let is_act = |output: &Output| matches!(output, Output::Persist(_) | Output::Append(_));
-        if !outputs.iter().any(is_act) && progress(&next) == progress(self.local(state)) {
+        if !outputs.iter().any(is_act) && progress(&next) == progress(self.replica_state(state)) {
             return None;
         }
         let mut sent = Vec::new();
@@ -245,7 +245,8 @@ impl Automaton {
         let mut recovery = CoreRecovery::new(self.config(local.index));
         local.committed.clear();
         for record in &local.journal {
-            let committed = recovery.record(record.clone()).expect("the replica's journal is consistent");
+            let committed =
+                recovery.replay_record(record.clone()).expect("the replica's journal is consistent");
             local.committed.extend(committed.map(|committed| committed.block.id()));
         }
         local.core = recovery.finish();
@@ -269,7 +270,7 @@ impl Automaton {
             let submit = Input::Submit(command.expect("it is small"));
             local.core.handle(now, submit).expect("the command queue is empty");
         }
-        if local.core.fetching().is_none() {
+        if local.core.fetch_target_height().is_none() {
             local.asked = None;
         }
         ModelTransition { to: self.intern_state(local), sent: sent.into() }
@@ -287,7 +288,7 @@ impl Automaton {
             }
             Output::Send { to, message } => {
                 let asks = matches!(message, Message::BlockRequest(_));
-                let (to, message) = (super::index_of(to), self.message(message));
+                let (to, message) = (super::index_of(to), self.intern_message(message));
                 if asks {
                     local.asked = Some((to, message));
                 }
@@ -295,7 +296,9 @@ impl Automaton {
             }
             // Each client keeps its replica active, so commands only need to travel in blocks.
             Output::Broadcast(Message::Commands(_)) => {}
-            Output::Broadcast(message) => sent.push(ModelOutput { to: None, message: self.message(message) }),
+            Output::Broadcast(message) => {
+                sent.push(ModelOutput { to: None, message: self.intern_message(message) });
+            }
             Output::Commit(committed) => local.committed.push(committed.block.id()),
             // Evidence against other replicas does not affect voting.
             Output::Evidence(_) => {}
@@ -332,7 +335,7 @@ impl Automaton {
         if local.restarts < self.restarts {
             let mut recovery = CoreRecovery::new(self.config(local.index));
             for record in &local.journal {
-                recovery.record(record.clone()).expect("the replica's journal is consistent");
+                recovery.replay_record(record.clone()).expect("the replica's journal is consistent");
             }
             text.push_str(&format!("{:?}", recovery.finish()));
         }
@@ -344,7 +347,7 @@ impl Automaton {
     }
 
     /// Returns the ID of a message, assigning one if the message is new.
-    pub fn message(&mut self, message: Message) -> u32 {
+    pub fn intern_message(&mut self, message: Message) -> u32 {
         if let Message::Proposal(Proposal { block, .. })
         | Message::Pbft(PbftMessage::PrePrepare(PrePrepare { block, .. })) = &message
         {
@@ -397,12 +400,12 @@ impl Automaton {
             Protocol::HotStuff2 | Protocol::ChainedHotStuff => StatementKind::Vote,
             Protocol::Pbft => StatementKind::Prepare,
         };
-        Slot::of(votes, view, height)
+        Slot::for_statement(votes, view, height)
     }
 
     /// Returns the replica state with this ID.
     #[must_use]
-    pub fn local(&self, state: ReplicaStateId) -> &ModelReplica {
+    pub fn replica_state(&self, state: ReplicaStateId) -> &ModelReplica {
         &self.locals[state as usize]
     }
 
@@ -414,7 +417,7 @@ impl Automaton {
 
     /// Returns whether `block` is `from` or one of its descendants.
     #[must_use]
-    pub fn descends(&self, block: BlockId, from: BlockId) -> bool {
+    pub fn is_descendant(&self, block: BlockId, from: BlockId) -> bool {
         let mut at = Some(block);
         while let Some(id) = at {
             if id == from {
@@ -427,13 +430,13 @@ impl Automaton {
 
     /// Returns the number of distinct replica states found.
     #[must_use]
-    pub fn states(&self) -> usize {
+    pub fn state_count(&self) -> usize {
         self.locals.len()
     }
 
     /// Returns the number of cached transitions.
     #[must_use]
-    pub fn steps(&self) -> usize {
+    pub fn transition_count(&self) -> usize {
         self.steps.len()
     }
 }

@@ -121,7 +121,7 @@ struct GlobalState {
 
 impl SentMessageIds {
     /// Returns the latest view in which the replica has sent a message.
-    fn newest(&self) -> Option<View> {
+    fn newest_view(&self) -> Option<View> {
         let newest = [
             self.votes.keys().next_back(),
             self.timeouts.keys().next_back(),
@@ -215,14 +215,14 @@ pub fn explore(bound: HotStuffBound) -> HotStuffSearchResult {
     search.run();
     let HotStuffSearch { automaton, visited, mut explored, .. } = search;
     explored.states = visited.len();
-    explored.local_states = automaton.states();
+    explored.local_states = automaton.state_count();
     explored
 }
 
 impl HotStuffSearch {
     fn run(&mut self) {
         let mut whole = GlobalState { view: View::new(1), ..GlobalState::default() };
-        for at in self.honest() {
+        for at in self.honest_indices() {
             let step = self.automaton.start(at, 0);
             let (sent, broken) = self.record_sent(at, whole.view, 0, &step.sent);
             self.record_violation(broken);
@@ -251,14 +251,14 @@ impl HotStuffSearch {
         *signatures.entry((at, statement)).or_insert_with_key(|(at, statement)| key(*at).sign(statement))
     }
 
-    fn honest(&self) -> Vec<u8> {
+    fn honest_indices(&self) -> Vec<u8> {
         (0..REPLICAS).filter(|at| !self.bound.byzantine.contains(at)).collect()
     }
 
     fn expand(&mut self, from: usize) {
         let whole = self.visited[from].0;
-        let received = self.deliverable(&whole);
-        for at in self.honest() {
+        let received = self.deliverable_messages(&whole);
+        for at in self.honest_indices() {
             for (event, state, output) in self.steps(at, &whole, &received).iter() {
                 self.explored.transitions += 1;
                 let mut next = whole;
@@ -276,13 +276,13 @@ impl HotStuffSearch {
             received.certified.get(&whole.view).is_some_and(|qc| qc.height.number() == qc.view.number());
         let may_end = whole.view.number() > self.bound.certified_views || extends_all;
         if whole.view.number() <= self.bound.views && may_end && can_enter_next_view(whole.view, &received) {
-            let next = self.close(&whole, &received);
+            let next = self.close_view(&whole, &received);
             self.visit(next, from, REPLICAS, ModelEvent::Timer);
         }
     }
 
     /// Closes the current view and returns the state at the start of the next one.
-    fn close(&mut self, whole: &GlobalState, received: &DeliverableMessages) -> GlobalState {
+    fn close_view(&mut self, whole: &GlobalState, received: &DeliverableMessages) -> GlobalState {
         let view = whole.view;
         let mut past = ClosedViews { certified: received.certified.clone(), ..ClosedViews::default() };
         past.timed_out = received.timed_out.iter().filter(|tc| tc.view == view).cloned().collect();
@@ -297,7 +297,7 @@ impl HotStuffSearch {
                 received.messages.iter().copied().filter(|(_, message)| certifies(*message)).collect();
         }
         let mut next = *whole;
-        for at in self.honest() {
+        for at in self.honest_indices() {
             let seat = &mut next.replicas[usize::from(at)];
             seat.sent = 0;
             if self.bound.merges {
@@ -313,7 +313,7 @@ impl HotStuffSearch {
     /// just-restarted replica with the same lock, which voted for an arbitrary block in `view` and then timed
     /// that view out.
     fn canonical_state(&mut self, at: u8, view: View, state: ReplicaStateId) -> ReplicaStateId {
-        let local = self.automaton.local(state);
+        let local = self.automaton.replica_state(state);
         let (high_qc, lock, restarts) = (local.core.high_qc().get().clone(), local.lock(), local.restarts);
         let likeness: MergeKey = (at, view, (high_qc.view, high_qc.block), lock, restarts);
         if let Some(known) = self.merged_states.get(&likeness) {
@@ -344,11 +344,11 @@ impl HotStuffSearch {
         let mut print: Vec<(u8, u32)> = past.proposals.clone();
         for qc in past.certified.values() {
             let certificates = Certificates { high_qc: qc.clone(), high_tc: None };
-            print.push((0, self.automaton.message(Message::Certificates(certificates))));
+            print.push((0, self.automaton.intern_message(Message::Certificates(certificates))));
         }
         for tc in &past.timed_out {
             let certificates = Certificates { high_qc: tc.high_qc.clone(), high_tc: Some(tc.clone()) };
-            print.push((0, self.automaton.message(Message::Certificates(certificates))));
+            print.push((0, self.automaton.intern_message(Message::Certificates(certificates))));
         }
         let next = u32::try_from(self.pasts.len()).expect("the number of entries fits in a u32");
         let number = *self.past_numbers.entry(print).or_insert(next);
@@ -378,7 +378,7 @@ impl HotStuffSearch {
                 self.record_violation(broken);
                 if says != sent {
                     // Messages for a later view are explored when the search reaches that view.
-                    let in_time = self.sent_sets[says as usize].newest() == Some(whole.view);
+                    let in_time = self.sent_sets[says as usize].newest_view() == Some(whole.view);
                     if in_time && whole.view.number() <= self.bound.views {
                         // After voting in the last view, a replica has nothing more to send.
                         let is_done = whole.view.number() == self.bound.views
@@ -391,7 +391,7 @@ impl HotStuffSearch {
                         steps.push((event, to, says));
                     }
                 } else if !silent.contains(&step.to)
-                    && self.automaton.local(step.to).core.view() <= whole.view
+                    && self.automaton.replica_state(step.to).core.view() <= whole.view
                 {
                     silent.push(step.to);
                 }
@@ -423,7 +423,7 @@ impl HotStuffSearch {
             .iter()
             .map(|(from, message)| ModelEvent::Receive { from: *from, message: *message })
             .collect();
-        let local = self.automaton.local(state);
+        let local = self.automaton.replica_state(state);
         // A replica that times out the last view sends nothing more within the bound.
         if local.is_timer_running() && view.number() < self.bound.views {
             events.push(ModelEvent::Timer);
@@ -435,15 +435,17 @@ impl HotStuffSearch {
             events.push(ModelEvent::Forget);
         }
         if let Some((from, request)) = local.asked {
-            events
-                .extend(self.answer(request, received).map(|message| ModelEvent::Receive { from, message }));
+            events.extend(
+                self.answer_block_request(request, received)
+                    .map(|message| ModelEvent::Receive { from, message }),
+            );
         }
         events
     }
 
     /// Builds the response to a block request. Returns `None` unless the requested block's certificate is
     /// deliverable, which it is for any request that a replica really sends.
-    fn answer(&mut self, request: u32, received: &DeliverableMessages) -> Option<u32> {
+    fn answer_block_request(&mut self, request: u32, received: &DeliverableMessages) -> Option<u32> {
         let Message::BlockRequest(request_of) = self.automaton.message_by_id(request).clone() else {
             return None;
         };
@@ -457,7 +459,7 @@ impl HotStuffSearch {
             blocks.push(block);
         }
         blocks.reverse();
-        Some(self.automaton.message(Message::BlockResponse(BlockResponse { blocks, tip })))
+        Some(self.automaton.intern_message(Message::BlockResponse(BlockResponse { blocks, tip })))
     }
 
     /// Returns a block as it was proposed, with the exact certificate that is deliverable in this state.
@@ -537,16 +539,17 @@ impl HotStuffSearch {
 
     /// Checks the invariants over all sent messages, and returns the violation if any.
     fn check_global_state(&mut self, whole: &GlobalState) -> Option<String> {
-        let received = self.deliverable(whole);
+        let received = self.deliverable_messages(whole);
         if received.broken.is_some() {
             return received.broken.clone();
         }
         let certified: Vec<_> = received.certified.values().collect();
-        let replaced = |pair: &[&QuorumCertificate]| !self.automaton.descends(pair[1].block, pair[0].block);
+        let replaced =
+            |pair: &[&QuorumCertificate]| !self.automaton.is_descendant(pair[1].block, pair[0].block);
         self.explored.with_unlocks += usize::from(certified.windows(2).any(replaced));
         let (view, tip) = received.committed?;
         self.explored.with_commits += 1;
-        certified.iter().find(|qc| qc.view > view && !self.automaton.descends(qc.block, tip)).map(|qc| {
+        certified.iter().find(|qc| qc.view > view && !self.automaton.is_descendant(qc.block, tip)).map(|qc| {
             format!("a block certified in view {} conflicts with the block committed in view {view}", qc.view)
         })
     }
@@ -558,12 +561,12 @@ impl HotStuffSearch {
         state: ReplicaStateId,
         received: &DeliverableMessages,
     ) -> Option<String> {
-        let local = self.automaton.local(state);
+        let local = self.automaton.replica_state(state);
         if local.core.lost_journal_view().is_some() && self.bound.forgets != Some(at) {
             return Some(format!("{at} wrongly concluded that it lost its journal"));
         }
         let may_commit =
-            |block| received.committed.is_some_and(|(_, tip)| self.automaton.descends(tip, block));
+            |block| received.committed.is_some_and(|(_, tip)| self.automaton.is_descendant(tip, block));
         local
             .committed
             .iter()

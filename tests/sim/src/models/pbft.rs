@@ -103,7 +103,7 @@ pub fn explore(bound: &PbftBound) -> Result<PbftSearchStats, PbftViolation> {
             what,
             statements: whole.iter().map(|output| format!("{output:?}")).collect(),
         };
-        let received = StatementTally::of(&whole, bound);
+        let received = StatementTally::from_statements(&whole, bound);
         search.check_certificates(&received).map_err(violation)?;
         let heights: BTreeSet<_> = received.decided.iter().map(|ballot| ballot.height.number()).collect();
         explored.with_all_decided += usize::from(heights.contains(&bound.heights));
@@ -118,7 +118,7 @@ pub fn explore(bound: &PbftBound) -> Result<PbftSearchStats, PbftViolation> {
             }
         }
     }
-    Ok(PbftSearchStats { states: visited.len(), local_states: search.automaton.states(), ..explored })
+    Ok(PbftSearchStats { states: visited.len(), local_states: search.automaton.state_count(), ..explored })
 }
 
 impl<'a> PbftSearch<'a> {
@@ -134,7 +134,7 @@ impl<'a> PbftSearch<'a> {
         };
         for at in (0..REPLICAS).filter(|at| !bound.byzantine.contains(at)) {
             let start = search.automaton.start(at, 0);
-            let start = search.within_bound(&start).expect("the first view is within every bound");
+            let start = search.restrict_to_bound(&start).expect("the first view is within every bound");
             search.starts.insert(at, start);
         }
         search
@@ -186,28 +186,30 @@ impl<'a> PbftSearch<'a> {
             return known.clone();
         }
         let step = self.automaton.react(state, self.network.events(delivery));
-        let reaction = step.and_then(|step| self.within_bound(&step));
+        let reaction = step.and_then(|step| self.restrict_to_bound(&step));
         self.reactions.insert((state, delivery), reaction.clone());
         reaction
     }
 
     /// Removes a step's statements for heights beyond the search bound. Returns `None` if the step goes past
     /// the bound's last view or exceeds its restart limit.
-    fn within_bound(&self, step: &ModelTransition) -> Option<Reaction> {
+    fn restrict_to_bound(&self, step: &ModelTransition) -> Option<Reaction> {
         let PbftBound { views, heights, restarts, forgets, .. } = *self.bound;
-        let statements =
-            step.sent.iter().filter_map(|sent| PbftStatement::of(self.automaton.message_by_id(sent.message)));
+        let statements = step
+            .sent
+            .iter()
+            .filter_map(|sent| PbftStatement::from_message(self.automaton.message_by_id(sent.message)));
         let statements: Rc<[_]> =
             statements.filter(|statement| statement.slot().1.number() <= heights).collect();
         let is_within = statements.iter().all(|statement| statement.slot().0.number() <= views)
-            && self.automaton.local(step.to).restarts <= restarts.max(forgets.is_some().into());
+            && self.automaton.replica_state(step.to).restarts <= restarts.max(forgets.is_some().into());
         is_within.then_some(Reaction { to: step.to, statements })
     }
 
     /// Checks that at most one block is prepared per slot, and that no conflicting block is prepared after a
     /// decision.
     fn check_certificates(&self, received: &StatementTally<'_>) -> Result<(), String> {
-        let descends = |block, from| self.automaton.descends(block, from);
+        let descends = |block, from| self.automaton.is_descendant(block, from);
         for (one, other) in
             received.prepared.iter().flat_map(|one| received.prepared.iter().map(move |it| (one, it)))
         {
@@ -233,7 +235,7 @@ impl<'a> PbftSearch<'a> {
         state: ReplicaStateId,
         received: &StatementTally<'_>,
     ) -> Result<(), String> {
-        let local = self.automaton.local(state);
+        let local = self.automaton.replica_state(state);
         if local.core.lost_journal_view().is_some() && self.bound.forgets != Some(at) {
             return Err(format!("{at} wrongly concluded that it lost its journal"));
         }

@@ -127,7 +127,7 @@ pub fn enumerate(bound: TwinsBound) -> TwinsResult {
     enumeration.run();
     let Enumeration { bound, replica_indices, automaton, seen, mut enumerated } = enumeration;
     enumerated.states = seen.len();
-    enumerated.local_states = automaton.states();
+    enumerated.local_states = automaton.state_count();
     let partitions = 1_u64 << (replica_indices.len() - 1);
     enumerated.scripts = partitions.pow(bound.stages);
     enumerated
@@ -158,12 +158,12 @@ impl Enumeration {
             if self.enumerated.violation.is_some() {
                 return;
             }
-            open.extend(self.follow(world));
+            open.extend(self.run_until_next_choice(world));
         }
     }
 
     /// Runs a script until the next partition must be chosen, and returns one state per choice.
-    fn follow(&mut self, mut world: TwinsState) -> Vec<TwinsState> {
+    fn run_until_next_choice(&mut self, mut world: TwinsState) -> Vec<TwinsState> {
         loop {
             if self.is_finished(&world) {
                 self.record_final_state(&world);
@@ -181,7 +181,7 @@ impl Enumeration {
             let chosen = world.script.len() as u64;
             if stage > chosen {
                 if chosen < u64::from(self.bound.stages) {
-                    return self.choices(world);
+                    return self.branch_on_partitions(world);
                 }
                 if !world.script_finished {
                     world.script_finished = true;
@@ -195,13 +195,13 @@ impl Enumeration {
                 let addressed = process != from && to.is_none_or(|to| to == self.replica_indices[process]);
                 if addressed
                     && self.replica_indices[process] != self.replica_indices[from]
-                    && passes(&world, stage, from, process)
+                    && is_delivered(&world, stage, from, process)
                 {
                     let from = self.replica_indices[from];
                     self.step(&mut world, process, ModelEvent::Receive { from, message });
                 }
             }
-            if let Some(broken) = self.invariants(&world) {
+            if let Some(broken) = self.find_violation(&world) {
                 self.record_violation(&world, broken);
                 return Vec::new();
             }
@@ -209,10 +209,10 @@ impl Enumeration {
     }
 
     /// Returns one state per partition of the next stage, or none if this state was already visited.
-    fn choices(&mut self, mut world: TwinsState) -> Vec<TwinsState> {
-        let locks: Vec<_> = self.honest(&world).map(|local| local.core.high_qc().get()).collect();
+    fn branch_on_partitions(&mut self, mut world: TwinsState) -> Vec<TwinsState> {
+        let locks: Vec<_> = self.honest_replicas(&world).map(|local| local.core.high_qc().get()).collect();
         let highest = locks.iter().max_by_key(|qc| qc.view).expect("at least one replica is honest");
-        let beside = locks.iter().find(|qc| !self.automaton.descends(highest.block, qc.block));
+        let beside = locks.iter().find(|qc| !self.automaton.is_descendant(highest.block, qc.block));
         let beside = beside.map(|qc| qc.block);
         self.enumerated.with_forks += u64::from(beside.is_some());
         world.forked = beside.or(world.forked);
@@ -296,7 +296,7 @@ impl Enumeration {
             ViewStatement::Proposal(proposal) => stage(Slot::view(proposal.block.view())),
             ViewStatement::Vote(vote) => stage(self.automaton.slot(vote.view, vote.height)),
             ViewStatement::Timeout(timeout) => stage(Slot::view(timeout.view)),
-            ViewStatement::Other => self.stage_at(self.automaton.local(world.processes[from])),
+            ViewStatement::Other => self.stage_at(self.automaton.replica_state(world.processes[from])),
         }
     }
 
@@ -305,17 +305,20 @@ impl Enumeration {
     }
 
     fn stages(&self, world: &TwinsState) -> Vec<u64> {
-        world.processes.iter().map(|state| self.stage_at(self.automaton.local(*state))).collect()
+        world.processes.iter().map(|state| self.stage_at(self.automaton.replica_state(*state))).collect()
     }
 
-    fn honest<'a>(&'a self, world: &'a TwinsState) -> impl Iterator<Item = &'a ModelReplica> {
+    fn honest_replicas<'a>(&'a self, world: &'a TwinsState) -> impl Iterator<Item = &'a ModelReplica> {
         let states = world.processes.iter().zip(&self.replica_indices);
-        states.filter(|(_, at)| !self.bound.twins.contains(at)).map(|(state, _)| self.automaton.local(*state))
+        states
+            .filter(|(_, at)| !self.bound.twins.contains(at))
+            .map(|(state, _)| self.automaton.replica_state(*state))
     }
 
     /// Returns whether every honest replica has committed a block from after the scripted stages.
     fn is_finished(&self, world: &TwinsState) -> bool {
-        self.honest(world).all(|local| local.committed.last().is_some_and(|block| !self.is_scripted(*block)))
+        self.honest_replicas(world)
+            .all(|local| local.committed.last().is_some_and(|block| !self.is_scripted(*block)))
     }
 
     /// Returns whether a block belongs to a scripted stage.
@@ -325,7 +328,7 @@ impl Enumeration {
     }
 
     fn record_final_state(&mut self, world: &TwinsState) {
-        let honest = self.honest(world).next().expect("at least one replica is honest");
+        let honest = self.honest_replicas(world).next().expect("at least one replica is honest");
         let early = honest.committed.first().is_some_and(|block| self.is_scripted(*block));
         let gave_way = world.forked.is_some_and(|block| !honest.committed.contains(&block));
         self.enumerated.ends += 1;
@@ -335,10 +338,12 @@ impl Enumeration {
     }
 
     /// Checks the invariants after a message, and returns the violation if any.
-    fn invariants(&self, world: &TwinsState) -> Option<String> {
-        let longest =
-            self.honest(world).map(|local| &local.committed).max_by_key(|committed| committed.len())?;
-        self.honest(world).find_map(|local| {
+    fn find_violation(&self, world: &TwinsState) -> Option<String> {
+        let longest = self
+            .honest_replicas(world)
+            .map(|local| &local.committed)
+            .max_by_key(|committed| committed.len())?;
+        self.honest_replicas(world).find_map(|local| {
             if !longest.starts_with(&local.committed) {
                 return Some("two honest replicas committed different blocks at one height".to_owned());
             }
@@ -366,7 +371,7 @@ const fn stage(slot: Slot) -> u64 {
 }
 
 /// Returns whether a message of this stage is delivered between two processes.
-fn passes(world: &TwinsState, stage: u64, from: usize, to: usize) -> bool {
+fn is_delivered(world: &TwinsState, stage: u64, from: usize, to: usize) -> bool {
     let index = usize::try_from(stage).ok().and_then(|stage| stage.checked_sub(1));
     match index.and_then(|index| world.script.get(index)) {
         Some(partition) if stage > world.healed => partition >> from & 1 == partition >> to & 1,

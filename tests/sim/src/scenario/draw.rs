@@ -76,7 +76,7 @@ impl Scenario {
     /// # Panics
     /// Panics if `replicas` is not a valid committee size.
     #[must_use]
-    pub fn of_seed(seed: u64, replicas: Option<usize>) -> Self {
+    pub fn from_seed(seed: u64, replicas: Option<usize>) -> Self {
         Self::with_adversaries(seed, replicas, &[])
     }
 
@@ -95,15 +95,16 @@ impl Scenario {
         let length = RunLength::draw(&mut stream, replicas);
         let segment_bytes = 1 << stream.between(11, 18);
         let mut casting = Stream::new(seed, Cause::Casting, 0);
-        let adversaries = adversaries(&mut casting, &everybody, size.faults(), kinds);
+        let adversaries = draw_adversaries(&mut casting, &everybody, size.faults(), kinds);
         let mut clocks = Stream::new(seed, Cause::Clock, 0);
-        let telemetry =
-            seed.is_multiple_of(2).then(|| SimulatedTelemetry::of_seed(seed, length.heal_ms, length.is_long));
+        let telemetry = seed
+            .is_multiple_of(2)
+            .then(|| SimulatedTelemetry::from_seed(seed, length.heal_ms, length.is_long));
         let mut scenario = Self {
             seed,
             replicas,
-            protocol: protocol(seed),
-            batches: batches(seed),
+            protocol: draw_protocol(seed),
+            batches: draw_batch_attack(seed),
             sides: Vec::new(),
             damaged: Vec::new(),
             adversaries,
@@ -136,7 +137,8 @@ impl Scenario {
         scenario.joins = scenario.draw_join(&everybody);
         scenario.submissions = scenario.draw_submissions(length, &everybody);
         if let Some(telemetry) = &scenario.telemetry {
-            scenario.errands = requests::draw(seed, length.heal_ms, telemetry.window(), &everybody);
+            scenario.errands =
+                requests::generate_requests(seed, length.heal_ms, telemetry.window(), &everybody);
             if seed.is_multiple_of(4) {
                 scenario.errands.extend(requests::turn_responses_on(&everybody));
             }
@@ -215,7 +217,7 @@ impl Scenario {
         if self.damaged.len() >= spare || stream.chance(400) {
             return Vec::new();
         }
-        let sound: Vec<_> = everybody.iter().copied().filter(|replica| self.is_sound(*replica)).collect();
+        let sound: Vec<_> = everybody.iter().copied().filter(|replica| self.is_correct(*replica)).collect();
         let replica = sound[stream.index(sound.len())];
         let by_ms =
             i64::try_from(stream.between(3_000, 3_600_000)).expect("an hour in milliseconds fits in an i64");
@@ -227,7 +229,7 @@ impl Scenario {
     /// starts.
     fn draw_join(&self, everybody: &[ReplicaIndex]) -> Option<(ReplicaIndex, u64)> {
         let mut stream = Stream::new(self.seed, Cause::Join, 0);
-        let sound: Vec<_> = everybody.iter().copied().filter(|replica| self.is_sound(*replica)).collect();
+        let sound: Vec<_> = everybody.iter().copied().filter(|replica| self.is_correct(*replica)).collect();
         let replica = *sound.get(stream.index(sound.len().max(1)))?;
         let joins = stream.chance(400) && sound.len() > 1;
         joins.then(|| (replica, stream.between(self.heal_ms / 2, self.heal_ms)))
@@ -235,7 +237,7 @@ impl Scenario {
 
     fn draw_submissions(&self, length: RunLength, everybody: &[ReplicaIndex]) -> Vec<ClientSubmission> {
         let mut stream = Stream::new(self.seed, Cause::Workload, 0);
-        let honest: Vec<_> = everybody.iter().copied().filter(|replica| self.is_sound(*replica)).collect();
+        let honest: Vec<_> = everybody.iter().copied().filter(|replica| self.is_correct(*replica)).collect();
         // A long run needs commands throughout, but fewer if the control cycle also submits commands.
         let (least_ms, most_ms) = match (length.is_long, &self.telemetry) {
             (true, Some(_)) => (20_000, 60_000),
@@ -263,7 +265,7 @@ impl Scenario {
 
 /// Picks an attack on batches for a quarter of the seeds, and returns `None` for the rest, which use no
 /// batches. Attacks on batches invalidate the proposals that other attacks need.
-fn batches(seed: u64) -> Option<BatchAttack> {
+fn draw_batch_attack(seed: u64) -> Option<BatchAttack> {
     let mut stream = Stream::new(seed, Cause::Batches, 0);
     (seed % 8 >= 6).then(|| BatchAttack::ALL[stream.index(BatchAttack::ALL.len())])
 }
@@ -354,7 +356,7 @@ fn draw_slowness(seed: u64, length: RunLength, everybody: &[ReplicaIndex]) -> Ve
     (0..slow).map(draw).collect()
 }
 
-fn adversaries(
+fn draw_adversaries(
     stream: &mut Stream,
     everybody: &[ReplicaIndex],
     most: usize,
@@ -373,7 +375,7 @@ fn adversaries(
 }
 
 /// Picks the default protocol for half of the seeds, and each other protocol for a quarter.
-fn protocol(seed: u64) -> Protocol {
+fn draw_protocol(seed: u64) -> Protocol {
     let mut stream = Stream::new(seed, Cause::Protocol, 0);
     match stream.below(4) {
         0 => Protocol::ChainedHotStuff,

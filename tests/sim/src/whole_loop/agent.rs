@@ -24,7 +24,7 @@ use quorate_documents::{
     state_report::{StateReport, TargetObservation},
 };
 use quorate_execute::agent::{Freshness, check_entitlement, entry_of, stale_after, verify_head};
-use quorate_knowledge::fold::roster;
+use quorate_knowledge::fold::build_roster;
 use quorate_types::{Digest, Millis, Shard, TargetId};
 
 /// The interval at which targets are read and reported. No simulated cluster has a shorter `stale_after`.
@@ -85,7 +85,7 @@ impl FleetAgentModel {
         let mut freshness = self.freshness.unwrap_or_else(|| self.start(monotonic));
         if let Some(head) = self.newer_head(cluster) {
             freshness.record_head(&head, monotonic);
-            self.workers.iter_mut().for_each(|worker| worker.admit(&head));
+            self.workers.iter_mut().for_each(|worker| worker.admit_head(&head));
             self.head = Some(head);
             self.fetch_roster(cluster);
         } else if !self.is_roster_confirmed() {
@@ -119,7 +119,7 @@ impl FleetAgentModel {
     fn start(&mut self, monotonic: Millis) -> Freshness {
         self.workers.iter_mut().for_each(AgentWorkerModel::restart);
         self.full_report_due = 0;
-        Freshness::start(self.workers[0].head_mark(), monotonic)
+        Freshness::start(self.workers[0].head_high_water_mark(), monotonic)
     }
 
     fn newer_head(&mut self, cluster: &LoopCluster) -> Option<Certified<Head>> {
@@ -127,16 +127,17 @@ impl FleetAgentModel {
             return None;
         }
         let rank = |head: &Certified<Head>| (head.document().epoch, head.document().number);
-        let heads =
-            cluster.running().filter_map(|(replica, it)| Some((replica, it.feed.head(Shard::new(0))?)));
+        let heads = cluster
+            .running_replicas()
+            .filter_map(|(replica, it)| Some((replica, it.feed.head(Shard::new(0))?)));
         let (replica, head) = heads.max_by_key(|(_, head)| rank(head))?;
         if self.head.as_ref().is_some_and(|known| rank(known) >= rank(head)) {
             return None;
         }
-        if self.roots.of(head.document().epoch).is_none() {
+        if self.roots.for_epoch(head.document().epoch).is_none() {
             let root = replica.roots.newest().envelope().to_json();
-            self.roots.follow(&root).expect("the owner signed the root");
-            self.workers.iter_mut().for_each(|worker| worker.trust(&self.roots));
+            self.roots.append_successor(&root).expect("the owner signed the root");
+            self.workers.iter_mut().for_each(|worker| worker.set_trusted_roots(&self.roots));
         }
         verify_head(&self.roots, &head.envelope().to_json()).ok()
     }
@@ -153,9 +154,9 @@ impl FleetAgentModel {
         if named.is_some() && self.is_roster_confirmed() {
             return;
         }
-        let mut served = cluster.running().map(|(_, process)| {
+        let mut served = cluster.running_replicas().map(|(_, process)| {
             let state = process.cycle.state();
-            let roster = roster(0, state.genesis(), state.operations());
+            let roster = build_roster(0, state.genesis(), state.operations());
             let digest = roster.digest();
             (roster, digest)
         });

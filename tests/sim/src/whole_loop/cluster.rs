@@ -33,7 +33,7 @@ pub(super) struct LoopCluster {
 impl LoopCluster {
     pub(super) fn new(scenario: &LoopScenario) -> Self {
         let genesis = policy::genesis(scenario);
-        let root = root::first(&genesis, scenario.clocks.len());
+        let root = root::first_root(&genesis, scenario.clocks.len());
         let replica = |index| LoopReplica::new(scenario, index, &genesis, Roots::new(root.clone()));
         Self {
             replicas: (0..scenario.clocks.len()).map(replica).collect(),
@@ -45,17 +45,17 @@ impl LoopCluster {
     }
 
     /// Returns the replicas that are up.
-    pub(super) fn running(&self) -> impl Iterator<Item = (&LoopReplica, &ReplicaProcess)> + Clone {
+    pub(super) fn running_replicas(&self) -> impl Iterator<Item = (&LoopReplica, &ReplicaProcess)> + Clone {
         self.replicas.iter().filter_map(|replica| Some((replica, replica.process.as_ref()?)))
     }
 
     pub(super) fn has_quorum(&self) -> bool {
-        self.running().count() >= self.size.quorum()
+        self.running_replicas().count() >= self.size.quorum()
     }
 
     /// Returns whether at least f + 1 replicas are up. With fewer, an agent accepts no response.
     pub(super) fn answers_agents(&self) -> bool {
-        self.running().count() >= self.size.one_honest()
+        self.running_replicas().count() >= self.size.one_honest()
     }
 
     /// Posts the agent's report of target states to all replicas. The report is submitted to the log if all
@@ -93,8 +93,9 @@ impl LoopCluster {
     pub(super) fn step(&mut self, scenario: &LoopScenario, now: Seconds) -> Vec<(usize, CycleOutput)> {
         let (mut outputs, mut events) = (Vec::new(), Vec::new());
         // Conduct statements cost CPU time, and only the threat level needs them.
-        let received =
-            scenario.has_standby_root().then(|| Vec::from_iter(self.running().map(|(it, _)| it.me())));
+        let received = scenario
+            .has_standby_root()
+            .then(|| Vec::from_iter(self.running_replicas().map(|(it, _)| it.replica_index())));
         self.replicas.iter_mut().for_each(|replica| replica.tick(received.as_deref()));
         let may_commit = self.has_quorum() && !scenario.is_active(LoopFaultKind::LogDelay, now);
         loop {
@@ -107,7 +108,7 @@ impl LoopCluster {
                 if let CycleOutput::Submit(command) = output {
                     self.submit(command, now);
                 } else if let CycleOutput::Endorse(endorsement) = output {
-                    let sender = self.replicas[from].me();
+                    let sender = self.replicas[from].replica_index();
                     let peers = self.replicas.iter_mut().filter(|replica| replica.index != from);
                     for peer in peers.filter_map(|replica| replica.process.as_mut()) {
                         // A replica that is catching up still signs for an epoch that has ended, and its

@@ -82,7 +82,7 @@ impl Containment {
 
     /// Records a plan. `is_repeated` means that the plan is justified only by failures that were already
     /// handled.
-    pub(super) fn note_plan(
+    pub(super) fn record_plan(
         &mut self,
         scenario: &LoopScenario,
         watch: usize,
@@ -90,7 +90,7 @@ impl Containment {
         is_repeated: bool,
         now: Seconds,
     ) {
-        let setbacks = scenario.fleet_of(watch).filter(|dag| self.0[*dag].is_setback).count();
+        let setbacks = scenario.template_instances_of(watch).filter(|dag| self.0[*dag].is_setback).count();
         let objections = [
             (is_repeated, "for failures that were already handled"),
             (self.0[watch].undone >= MAX_UNDONE, "although something keeps resetting it"),
@@ -103,7 +103,7 @@ impl Containment {
     }
 
     /// Clears the plans of a removed target. If it is added again, it counts as a new target.
-    pub(super) fn forget(&mut self, watch: usize) {
+    pub(super) fn forget_target(&mut self, watch: usize) {
         let TargetPlanHistory { unentitled_since, removed_through, ref plans, .. } = self.0[watch];
         let removed_through = plans.last().map(|plan| plan.seq).or(removed_through);
         self.0[watch] =
@@ -112,7 +112,7 @@ impl Containment {
 
     /// Resets the counts of undone plans, because an operator has resumed the targets or changed the
     /// policies.
-    pub(super) fn reset_setbacks(&mut self) {
+    pub(super) fn reset_undo_counts(&mut self) {
         for record in &mut self.0 {
             (record.undone, record.is_setback) = (0, false);
         }
@@ -228,7 +228,7 @@ impl Containment {
                 "within the cooldown of a manual change",
             ),
             (
-                watch.setup.is_limited && scenario.fleet_of(change.watch).any(is_changing),
+                watch.setup.is_limited && scenario.template_instances_of(change.watch).any(is_changing),
                 "while another of its template's targets was changing",
             ),
         ];
@@ -241,7 +241,7 @@ impl LoopScenario {
     fn may_have_stale_heads(&self, now: Seconds) -> bool {
         self.faults.iter().any(|fault| {
             let stops_heads = matches!(fault.kind, LoopFaultKind::ClusterDown | LoopFaultKind::LogDelay)
-                || fault.kind == LoopFaultKind::ReplicaDown && self.tolerated() == 0;
+                || fault.kind == LoopFaultKind::ReplicaDown && self.tolerated_faults() == 0;
             stops_heads && fault.is_recent(4 * WINDOW, now)
         })
     }

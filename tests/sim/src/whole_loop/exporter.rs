@@ -226,7 +226,7 @@ impl Instrument {
                 *sum += latency;
                 counts[BOUNDS.partition_point(|bound| u64::from(*bound) < *latency)] += 1;
             }
-            let exact = Buckets::of_explicit_bounds(&BOUNDS.map(f64::from), counts)
+            let exact = Buckets::from_explicit_bounds(&BOUNDS.map(f64::from), counts)
                 .expect("the bounds are increasing");
             (kind, buckets) = (MetricKind::Histogram, Some(Arc::new(exact)));
         }

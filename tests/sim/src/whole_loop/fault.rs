@@ -103,7 +103,7 @@ pub(super) enum LoopFaultKind {
 
 impl LoopFaultKind {
     /// Returns two groups of faults: those that need no special setup, and the target-related ones.
-    pub(super) const fn groups() -> (&'static [Self], &'static [Self]) {
+    pub(super) const fn fault_groups() -> (&'static [Self], &'static [Self]) {
         Self::VARIANTS.split_at(Self::WrongInitial as usize)
     }
 

@@ -74,7 +74,7 @@ impl LoopFault {
             | Kind::TightLimits
             | Kind::HarmfulTemplate => false,
             Kind::ReplicaDown | Kind::ReplicaClock | Kind::ReplicaUntold => {
-                is_active && scenario.tolerated() == 0
+                is_active && scenario.tolerated_faults() == 0
             }
             // Series count against the quota for an hour.
             Kind::SeriesQuota => is_concerned && now >= self.during.start,
@@ -89,7 +89,7 @@ impl LoopFault {
             }
             // The replicas wait for the relay until they have received the source's data directly.
             Kind::RelayBypassed => {
-                let direct = ledger.between(engine, self.handled_at(), now.saturating_sub(WINDOW));
+                let direct = ledger.exports_between(engine, self.handled_at(), now.saturating_sub(WINDOW));
                 is_concerned
                     && is_active
                     && direct.iter().all(|it| it.accepted_by.len() < scenario.clocks.len())

@@ -55,7 +55,7 @@ pub(super) fn check(
     let fail = |why: &str| Err(format!("the status of r{} is full, although {why}", status.replica));
     let has_lasted = |kind, lag: Seconds| {
         let is_old = |fault: &LoopFault| fault.during.start.max(status.started) + lag <= now;
-        scenario.active(now).find(|fault| fault.kind == kind && is_old(fault))
+        scenario.active_faults(now).find(|fault| fault.kind == kind && is_old(fault))
     };
     if has_lasted(LoopFaultKind::LogDelay, OVERDUE + 2 * WINDOW).is_some() {
         return fail("nothing is committed");
@@ -67,7 +67,7 @@ pub(super) fn check(
             continue;
         }
         let (start, end) = (now - lag, now - ARRIVAL_DEADLINE);
-        let exports = ledger.between(engine, start, end);
+        let exports = ledger.exports_between(engine, start, end);
         let of = |worker| exports.iter().filter(move |export| export.worker == worker);
         // An engine that was dead for a part of this time has too few exports to show a loss.
         if (0..WORKERS).any(|worker| (of(worker).count() as u64) < (end - start) / settings.interval) {
@@ -77,7 +77,8 @@ pub(super) fn check(
             let overflows = |it: &LoopFault| {
                 it.kind == LoopFaultKind::ReportFull && it.engine == engine && it.affects(export.worker)
             };
-            !export.is_hidden && (!export.is_delivered(scenario) || scenario.active(export.at).any(overflows))
+            !export.is_hidden
+                && (!export.is_delivered(scenario) || scenario.active_faults(export.at).any(overflows))
         };
         // When a fault ends, the loop may receive the next export. If another fault prevents that, the
         // allowed lag restarts.
@@ -111,8 +112,8 @@ pub(super) fn check(
             LoopFaultKind::ReplicaDown,
             LoopFaultKind::ClusterDown,
         ];
-        let reports =
-            (start..=now).all(|time| scenario.active(time).all(|it| !stops_reports.contains(&it.kind)));
+        let reports = (start..=now)
+            .all(|time| scenario.active_faults(time).all(|it| !stops_reports.contains(&it.kind)));
         if has_lasted(LoopFaultKind::ReplicaUntold, lag).is_some() && reaches_others && reports {
             return fail(&format!(
                 "r{} has received nothing from engine {engine} for {lag} s",

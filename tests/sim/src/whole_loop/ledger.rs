@@ -34,7 +34,7 @@ impl ExportRecord {
     /// Returns whether the number of replicas that did not accept the request is at most the number of faults
     /// that the committee tolerates.
     pub(super) fn is_delivered(&self, scenario: &LoopScenario) -> bool {
-        self.accepted_by.len() + scenario.tolerated() >= scenario.clocks.len()
+        self.accepted_by.len() + scenario.tolerated_faults() >= scenario.clocks.len()
     }
 }
 
@@ -48,7 +48,7 @@ impl Ledger {
     }
 
     /// Returns an engine's exports from `start` up to, but excluding, `end`.
-    pub(super) fn between(&self, engine: usize, start: Seconds, end: Seconds) -> &[ExportRecord] {
+    pub(super) fn exports_between(&self, engine: usize, start: Seconds, end: Seconds) -> &[ExportRecord] {
         let exports = &self.0[engine];
         let [start, end] =
             [start.min(end), end].map(|time| exports.partition_point(|export| export.at < time));

@@ -3,24 +3,24 @@
 use super::{
     fault::LoopFaultKind,
     scenario::LoopScenario,
-    target::{SimulatedTarget, other_than},
+    target::{SimulatedTarget, manually_changed_state},
     time::Seconds,
 };
 use quorate_documents::plan::DesiredState;
 
 /// Makes this second's manual changes.
 pub(super) fn step(scenario: &LoopScenario, targets: &mut [SimulatedTarget], now: Seconds) {
-    for fault in scenario.active(now) {
+    for fault in scenario.active_faults(now) {
         let target = &mut targets[fault.watch];
         if fault.kind == LoopFaultKind::HandChange && fault.during.start == now {
-            target.change_by_hand(other_than(target.state), now);
+            target.change_by_hand(manually_changed_state(target.state), now);
         } else if fault.kind == LoopFaultKind::ResumingPolicy && fault.during.start == now {
             target.change_by_hand(DesiredState::Paused {}, now);
         } else if matches!(fault.kind, LoopFaultKind::FixAndResume | LoopFaultKind::Controller) {
             undo(target, fault.reaction_time(), now);
         } else if fault.kind == LoopFaultKind::MassUndo {
             scenario
-                .fleet_of(fault.watch)
+                .template_instances_of(fault.watch)
                 .for_each(|dag| undo(&mut targets[dag], fault.reaction_time(), now));
         }
     }

@@ -81,7 +81,7 @@ impl TelemetryNetwork {
         for worker in (0..WORKERS).filter(|worker| now % settings.interval == settings.phases[*worker]) {
             let truth = std::mem::take(&mut engine.measurements[worker]);
             let affects = |fault: &&LoopFault| fault.engine == index && fault.affects(worker);
-            let faults: Vec<&LoopFault> = scenario.active(now).filter(affects).collect();
+            let faults: Vec<&LoopFault> = scenario.active_faults(now).filter(affects).collect();
             let find = |kind| faults.iter().find(|fault| fault.kind == kind);
             let batch = self.exporters[index][worker].export(&truth, &faults, now);
             let request = Request {
@@ -112,7 +112,7 @@ impl TelemetryNetwork {
 
     /// Delivers the requests and heartbeats of this second.
     pub(super) fn deliver(&mut self, scenario: &LoopScenario, replicas: &mut [LoopReplica], now: Seconds) {
-        for fault in scenario.active(now).filter(|fault| fault.kind == LoopFaultKind::NoisyNeighbour) {
+        for fault in scenario.active_faults(now).filter(|fault| fault.kind == LoopFaultKind::NoisyNeighbour) {
             if (now - fault.during.start).is_multiple_of(WINDOW / 2) {
                 let request = neighbour_request(now == fault.during.start, now);
                 self.in_flight.push((now, scenario.relay_of(fault.engine, now), request));

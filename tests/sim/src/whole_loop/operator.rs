@@ -32,22 +32,24 @@ pub(super) struct SimulatedOperator {
 impl SimulatedOperator {
     pub(super) fn step(&mut self, scenario: &LoopScenario, cluster: &mut LoopCluster, now: Seconds) {
         if now == 2 * WINDOW && scenario.has_standby_root() {
-            let envelope = root::standby(cluster.replicas[0].roots.newest());
+            let envelope = root::standby_root_envelope(cluster.replicas[0].roots.newest());
             cluster.submit(ControlCommand::Root { envelope }.encode(), now);
         }
         self.has_work |=
             scenario.faults.iter().any(|fault| [fault.during.start, fault.during.end].contains(&now));
-        self.has_work |=
-            cluster.running().next().is_some_and(|(_, it)| wants_resume(scenario, it.cycle.state(), now));
+        self.has_work |= cluster
+            .running_replicas()
+            .next()
+            .is_some_and(|(_, it)| wants_resume(scenario, it.cycle.state(), now));
         if !self.has_work || self.submitted.is_some_and(|submitted| cluster.has_pending(submitted)) {
             return;
         }
-        let Some((replica, process)) = cluster.running().next() else { return };
+        let Some((replica, process)) = cluster.running_replicas().next() else { return };
         let state = process.cycle.state();
         let is_root = |kind| matches!(kind, LoopFaultKind::NewRoot | LoopFaultKind::Upgrade);
         let wants_root = scenario.faults.iter().any(|fault| is_root(fault.kind) && fault.during.start <= now);
-        let command = if wants_root && replica.roots.former().is_empty() {
-            ControlCommand::Root { envelope: root::next(replica.roots.newest()) }
+        let command = if wants_root && replica.roots.earlier_roots().is_empty() {
+            ControlCommand::Root { envelope: root::next_root_envelope(replica.roots.newest()) }
         } else if let Some((request, key)) = self.next_action(scenario, state, now) {
             self.counter += 1;
             let (cluster, epoch) = (state.committee().cluster(), state.committee().epoch());
@@ -86,8 +88,8 @@ impl SimulatedOperator {
             let seen = [(operator_key().public().id(), self.counter)].into();
             return Some((OperatorAction::Resume { targets, seen }, operator_key()));
         }
-        let (in_force, wanted) = (genesis.declared(), wanted_policies(scenario, genesis.rules, now));
-        let times = TimingChange::between(
+        let (in_force, wanted) = (genesis.declared_policies(), wanted_policies(scenario, genesis.rules, now));
+        let times = TimingChange::from_difference(
             &genesis.parameters,
             &wanted_parameters(scenario, &genesis.parameters, now),
         );
@@ -100,15 +102,15 @@ impl SimulatedOperator {
             };
         let all = wanted_targets(scenario, now);
         let own: Vec<Target> = all.iter().filter(is_own_step).cloned().collect();
-        let (targets, key) = match TargetChange::between(&genesis.targets, &own) {
+        let (targets, key) = match TargetChange::from_difference(&genesis.targets, &own) {
             None if in_force == wanted && times.is_none() => {
-                (Some(TargetChange::between(&genesis.targets, &all)?), other_operator_key())
+                (Some(TargetChange::from_difference(&genesis.targets, &all)?), other_operator_key())
             }
             targets => (targets, operator_key()),
         };
         let change = OperatorAction::ChangePolicies {
             in_force: genesis.policies_digest(),
-            policies: PolicyList::between(&in_force, &wanted),
+            policies: PolicyList::from_difference(&in_force, &wanted),
             targets,
             sources: None,
             times: times.map(Box::new),
@@ -121,7 +123,8 @@ impl SimulatedOperator {
 /// must be contested (its plans keep being undone). The fault that caused this must have ended, and enough of
 /// the run must remain for the request to take effect.
 fn wants_resume(scenario: &LoopScenario, state: &ReplicatedState, now: Seconds) -> bool {
-    let is_contested = |index| state.belief(index).is_some_and(|belief| belief.restraints.is_contested());
+    let is_contested =
+        |index| state.target_view(index).is_some_and(|belief| belief.restraints.is_contested());
     let waits_for = [
         LoopFaultKind::Controller,
         LoopFaultKind::MassUndo,
@@ -129,7 +132,7 @@ fn wants_resume(scenario: &LoopScenario, state: &ReplicatedState, now: Seconds) 
         LoopFaultKind::Stop,
     ];
     now + 3 * WINDOW <= RUN
-        && scenario.active(now).all(|fault| !waits_for.contains(&fault.kind))
-        && (!state.halts().is_empty()
+        && scenario.active_faults(now).all(|fault| !waits_for.contains(&fault.kind))
+        && (!state.halted_templates().is_empty()
             || state.genesis().present_targets().any(|(index, _)| is_contested(index)))
 }

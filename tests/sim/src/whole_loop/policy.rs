@@ -137,7 +137,7 @@ impl PolicyWatch {
     }
 
     /// Returns the minimum number of waiting jobs at which an existing backlog continues.
-    pub(super) const fn lasting_backlog(&self) -> u64 {
+    pub(super) const fn min_continuing_backlog(&self) -> u64 {
         if self.has_hysteresis { BACKLOG_ENDS + 1 } else { BACKLOG }
     }
 
@@ -147,7 +147,7 @@ impl PolicyWatch {
         TargetId::new(id).expect("a valid name")
     }
 
-    fn pauses(&self) -> bool {
+    fn pauses_dags(&self) -> bool {
         self.kind == PolicyKind::Failures && !self.setup.adds_slots
     }
 
@@ -157,7 +157,7 @@ impl PolicyWatch {
 
     /// Returns this policy's target as the agent's owner declares it.
     pub(super) fn target(&self) -> Target {
-        let (max, is_switch) = (self.max_slots(), self.pauses() || self.setup.resume.is_some());
+        let (max, is_switch) = (self.max_slots(), self.pauses_dags() || self.setup.resume.is_some());
         let pool = TargetKind::Pool { initial: SLOTS, min: MIN_SLOTS, max, max_step: self.setup.max_step };
         let switch = TargetKind::Switch { initially_paused: self.setup.is_declared_paused };
         Target {
@@ -226,7 +226,7 @@ impl PolicyWatch {
         let Setup { resume, is_limited, is_judged, span, on_stale, .. } = self.setup;
         let action = PolicyAction {
             target: if is_template { own_target() } else { self.target_id() },
-            change: if self.pauses() { ActionKind::Pause } else { resume.unwrap_or(change) },
+            change: if self.pauses_dags() { ActionKind::Pause } else { resume.unwrap_or(change) },
             cooldown: Millis::from_secs(COOLDOWN),
             // A plan without a receipt can exceed `changing_at_once` only if it outlasts `verify_within`.
             expiry: Millis::from_secs(if is_limited { 5 * VERIFY_FLEET_WITHIN } else { COOLDOWN }),
@@ -318,7 +318,7 @@ pub(super) fn wanted_parameters(
 }
 
 pub(super) fn genesis(scenario: &LoopScenario) -> Genesis {
-    let defaults = Parameters::default_times(scenario.first_rules, Millis::from_secs(WINDOW));
+    let defaults = Parameters::defaults_for_rules(scenario.first_rules, Millis::from_secs(WINDOW));
     let parameters = wanted_parameters(scenario, &defaults, 0);
     Genesis::new(scenario.first_rules, parameters, wanted_targets(scenario, 0), Vec::new())
         .with_policies(&wanted_policies(scenario, scenario.first_rules, 0))

@@ -77,12 +77,18 @@ impl SimulatedRelay {
         let Some(RelayProcess { carried, origins, deliveries }) = &mut self.process else { return false };
         let now = wall_time(now, CLOCK_OFFSET_SECS);
         let Some(batch) = &request.batch else {
-            carried.miss_sources(&origins.sources_of(&request.client), request.token.as_ref(), now);
+            carried.record_loss_for_sources(
+                &origins.sources_of(&request.client),
+                request.token.as_ref(),
+                now,
+            );
             return true;
         };
         let sender = Some(request.client.clone());
-        carried.note(batch, &sender, now);
-        batch.source_runs().for_each(|source| origins.record_client(&request.client, source, now));
+        carried.record_batch(batch, &sender, now);
+        batch
+            .sources_without_repeats()
+            .for_each(|source| origins.record_client(&request.client, source, now));
         if origins.is_unsaved() {
             self.saved_origins = Some(origins.save());
         }
@@ -111,7 +117,7 @@ impl SimulatedRelay {
             self.queues.iter_mut().zip(deliveries).zip(replicas).enumerate()
         {
             let is_cut = |fault: &LoopFault| {
-                fault.kind == LoopFaultKind::RelayCut && scenario.is_among(index, fault.amount)
+                fault.kind == LoopFaultKind::RelayCut && scenario.is_among_affected(index, fault.amount)
             };
             if !replica.is_addressed(scenario, now) || scenario.relay_faults(self.index, now).any(is_cut) {
                 continue;

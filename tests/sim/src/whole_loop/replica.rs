@@ -85,7 +85,7 @@ impl LoopReplica {
         }
     }
 
-    pub(super) fn me(&self) -> ReplicaIndex {
+    pub(super) fn replica_index(&self) -> ReplicaIndex {
         ReplicaIndex::new(u16::try_from(self.index).expect("the index fits in a u16"))
     }
 
@@ -97,23 +97,24 @@ impl LoopReplica {
     /// Sets the clock, and crashes, suspends or starts the process according to the active faults.
     pub(super) fn apply_faults(&mut self, scenario: &LoopScenario, now: Seconds) {
         let is_weak = self.index == scenario.weak;
-        let own = |kind| scenario.active(now).find(|fault| is_weak && fault.kind == kind);
+        let own = |kind| scenario.active_faults(now).find(|fault| is_weak && fault.kind == kind);
         let off = own(LoopFaultKind::ReplicaClock)
             .map(|it| it.amount.cast_signed() * if it.amount % 2 == 0 { 1 } else { -1 });
         (self.now, self.is_clock_off) =
             ((now, wall_time(now, off.unwrap_or(scenario.clocks[self.index]))), off.is_some());
         let is_moving = own(LoopFaultKind::ReplicaUntold).is_some_and(|fault| fault.during.start == now);
         let stops = |fault: &LoopFault| {
-            fault.kind == LoopFaultKind::ClusterDown && scenario.is_among(self.index, fault.amount)
+            fault.kind == LoopFaultKind::ClusterDown && scenario.is_among_affected(self.index, fault.amount)
         };
         let crashes = |fault: &LoopFault| stops(fault) && !fault.is_suspension();
         self.process = self.process.take().or_else(|| self.suspended.take());
-        if is_moving || own(LoopFaultKind::ReplicaDown).is_some() || scenario.active(now).any(crashes) {
+        if is_moving || own(LoopFaultKind::ReplicaDown).is_some() || scenario.active_faults(now).any(crashes)
+        {
             if let Some(ReplicaProcess { cycle, .. }) = self.process.take() {
                 self.journal = Some((cycle.snapshot(), cycle.signing_records()));
             }
             self.saved_origins.take_if(|_| is_moving);
-        } else if scenario.active(now).any(stops) {
+        } else if scenario.active_faults(now).any(stops) {
             self.suspended = self.process.take();
         } else if self.process.is_none() {
             self.start();
@@ -144,7 +145,7 @@ impl LoopReplica {
 
     fn new_cycle(&self) -> Cycle {
         let root = self.roots.newest();
-        let genesis = match root.root().rules.and_then(Rules::numbered) {
+        let genesis = match root.root().rules.and_then(Rules::from_number) {
             Some(rules) => Genesis { rules, ..self.genesis.clone().without_policies() },
             None => self.genesis.clone(),
         };
@@ -152,15 +153,15 @@ impl LoopReplica {
             genesis,
             committee: Arc::new(root.committee().clone()),
             operators: root.operators().clone(),
-            former: self.roots.former().to_vec(),
-            me: self.me(),
+            former: self.roots.earlier_roots().to_vec(),
+            me: self.replica_index(),
             key: replica_key(self.index).clone(),
         };
         Cycle::new(config).expect("the genesis is valid")
     }
 
     fn new_monitor(&self, genesis: &Genesis) -> Monitor {
-        let mut parameters = MonitorParameters::of(genesis.rules, &genesis.parameters);
+        let mut parameters = MonitorParameters::from_cluster_parameters(genesis.rules, &genesis.parameters);
         if self.has_small_memory {
             parameters.share.samples = MEMORY_QUOTA;
         }
@@ -169,8 +170,8 @@ impl LoopReplica {
 
     fn new_feed(&self, cycle: &Cycle) -> Feed {
         let targets = cycle.state().genesis().present_targets().map(|(_, target)| target.id.clone());
-        let mut feed = Feed::of(self.roots.clone(), targets);
-        feed.restart_plans(cycle.state().newest_plans().cloned());
+        let mut feed = Feed::with_roots(self.roots.clone(), targets);
+        feed.replace_plans(cycle.state().newest_plans().cloned());
         feed
     }
 
@@ -193,13 +194,15 @@ impl LoopReplica {
             return;
         };
         let Some(batch) = &request.batch else {
-            for source in origins.suspects(client, token) {
+            for source in origins.possible_sources(client, token) {
                 monitor.note_undated_loss(&source, LossCause::RefusedBody, now, now);
             }
             return;
         };
         let record = if token.is_some() { Origins::record_route } else { Origins::record_request };
-        batch.source_runs().for_each(|source| record(origins, client, source, named.contains(source), now));
+        batch
+            .sources_without_repeats()
+            .for_each(|source| record(origins, client, source, named.contains(source), now));
         let is_accepted = monitor.ingest(batch, now).rejected.is_empty();
         if let Some(id) = request.id {
             ledger.export(id).accepted_by.extend(is_accepted.then_some(self.index));
@@ -227,7 +230,7 @@ impl LoopReplica {
         status.progress.record_time(cycle.state().now().unwrap_or_default());
         status.expect_agents(cycle.state(), self.now.0);
         monitor.note_running(now);
-        while let Some(window) = reporting.due(now) {
+        while let Some(window) = reporting.take_due_window(now) {
             if received.is_some() {
                 cycle.submit_conduct_statement(window, observed);
             }
@@ -237,7 +240,7 @@ impl LoopReplica {
             }
         }
         if self.is_clock_off {
-            cycle.pass(now);
+            cycle.tick_without_signing(now);
         } else {
             cycle.tick(now);
         }
@@ -268,8 +271,12 @@ impl LoopReplica {
                 folded.changes.iter().for_each(|change| process.apply(change));
             } else if let CycleOutput::Decided(decided) = &output {
                 let ReplicaProcess { cycle, monitor, status, .. } = process;
-                status.blocked =
-                    blocked_policies::all(&decided.report, cycle, &status.visibility, monitor.catalog());
+                status.blocked = blocked_policies::list_blocked_policies(
+                    &decided.report,
+                    cycle,
+                    &status.visibility,
+                    monitor.catalog(),
+                );
             }
             outputs.push((self.index, output));
         }
@@ -282,11 +289,11 @@ impl LoopReplica {
         };
         let state = process.cycle.snapshot_in_chunks().expect("the state is small");
         let next = process.cycle.state().next_root().expect("the epoch has ended");
-        self.roots.push(VerifiedRoot::clone(next).with_origin(state.id().ends_at(last.height())));
+        self.roots.push(VerifiedRoot::clone(next).with_origin(state.id().to_epoch_origin(last.height())));
         let mut cycle = self.new_cycle();
         cycle.install(&state.to_bytes()).expect("the replica's own snapshot is valid");
         for seal in process.cycle.signing_records().iter().rev() {
-            cycle.report_again(seal, self.now.1);
+            cycle.resubmit_report_in_new_epoch(seal, self.now.1);
         }
         if cycle.state().genesis().rules != process.monitor.rules() {
             process.monitor = self.new_monitor(cycle.state().genesis());
@@ -311,8 +318,9 @@ impl ReplicaProcess {
             if observation.found != TargetReadResult::Unreadable {
                 self.status.agent_seen.insert(target.clone(), now);
             }
-            let is_news =
-                state.belief(index).is_some_and(|it| it.is_news(&genesis.targets[index].kind, observation));
+            let is_news = state
+                .target_view(index)
+                .is_some_and(|it| it.would_change_state(&genesis.targets[index].kind, observation));
             if is_news && genesis.rules.observes_targets() {
                 news.push(target.clone());
             }
@@ -337,8 +345,8 @@ impl ReplicaProcess {
     fn follow_policies(&mut self) {
         let state = self.cycle.state();
         self.named = state.genesis().named_sources().into_iter().cloned().collect();
-        self.named.iter().for_each(|source| self.origins.expect(source));
-        self.monitor.name_sources(self.named.clone());
+        self.named.iter().for_each(|source| self.origins.register_named_source(source));
+        self.monitor.set_named_sources(self.named.clone());
         self.monitor.select(Arc::clone(state.selection()));
     }
 }

@@ -26,7 +26,7 @@ use quorate_monitor::Temporality;
 
 /// The time from a window's last sample to the applied plan, with slack: the grace period, settling, ordering
 /// and signing.
-const PIPELINE: Seconds = 3 * WINDOW;
+const PIPELINE_LATENCY: Seconds = 3 * WINDOW;
 
 /// The number of windows with completions and waiting jobs that the stall detector needs to warm up.
 const STALL_WARM_UP: usize = 20;
@@ -108,15 +108,15 @@ impl Deadline {
         let stops_reports = |it: &LoopFault| {
             it.kind == LoopFaultKind::ClusterDown
                 && !it.is_suspension()
-                && it.amount > scenario.tolerated() as u64
-                || it.kind == LoopFaultKind::ReplicaDown && scenario.tolerated() == 0
+                && it.amount > scenario.tolerated_faults() as u64
+                || it.kind == LoopFaultKind::ReplicaDown && scenario.tolerated_faults() == 0
         };
         let is_waiting = needs_whole_sum && watch.wanted.start > 0 && now <= self.in_force_since + 4 * WINDOW;
-        if is_waiting && scenario.active(now).any(stops_reports) {
+        if is_waiting && scenario.active_faults(now).any(stops_reports) {
             self.in_force_since = now + 1 + 9 * WINDOW;
         }
         let mut named = statuses.iter().flat_map(|status| &status.obstacles);
-        if named.any(|obstacle| situation.concerns(obstacle)) || situation.has_undetectable_loss() {
+        if named.any(|obstacle| situation.is_affected_by(obstacle)) || situation.has_undetectable_loss() {
             self.explained = now;
         }
         let (patience, waited) = (situation.allowed_delay(), now.saturating_sub(self.due));
@@ -126,7 +126,7 @@ impl Deadline {
                 watch.target_id()
             ));
         }
-        if waited.min(now - self.explained) > patience + OVERDUE + PIPELINE {
+        if waited.min(now - self.explained) > patience + OVERDUE + PIPELINE_LATENCY {
             return Err(format!(
                 "{} got no plan for {waited} s, and the status reported no obstacle",
                 watch.target_id()
@@ -164,13 +164,15 @@ impl PolicyContext<'_> {
     /// Returns the indices of the template's other instances, if `changing_at_once` lets only one instance
     /// change its target at a time.
     fn competing_watches(&self) -> impl Iterator<Item = usize> {
-        self.scenario.fleet_of(self.index).filter(|dag| self.watch.setup.is_limited && *dag != self.index)
+        self.scenario
+            .template_instances_of(self.index)
+            .filter(|dag| self.watch.setup.is_limited && *dag != self.index)
     }
 
     /// Returns how long this template instance may have to wait for the single `changing_at_once` slot,
     /// because other instances hold it with plans that are never applied. Each of them holds it once until
     /// its plan can no longer be applied, and once more after each resume, which ends its backoff.
-    fn wait_for_slot(&self) -> Seconds {
+    fn max_slot_wait(&self) -> Seconds {
         let scenario = self.scenario;
         let is_stuck = |rival: &usize| {
             scenario.watches[*rival].setup.holder != TargetOwnership::Own
@@ -186,7 +188,8 @@ impl PolicyContext<'_> {
     /// Returns whether enough plans were undone manually that the cluster may be waiting for a resume. The
     /// operator resumes once the manual changes have stopped.
     fn awaits_resume(&self) -> bool {
-        let undone_in_fleet = self.scenario.fleet_of(self.index).filter(|dag| self.targets[*dag].undone > 0);
+        let undone_in_fleet =
+            self.scenario.template_instances_of(self.index).filter(|dag| self.targets[*dag].undone > 0);
         let undoes = |fault: &LoopFault| {
             matches!(fault.kind, LoopFaultKind::Controller | LoopFaultKind::MassUndo)
                 && fault.is_recent(OBSERVED_WITHIN, self.now)
@@ -251,7 +254,7 @@ impl PolicyContext<'_> {
             PolicyKind::Stall => 3 * self.longest_pause().max(gap),
         };
         // A counter needs two samples after a restart.
-        own + 2 * gap + PIPELINE + self.wait_for_slot()
+        own + 2 * gap + PIPELINE_LATENCY + self.max_slot_wait()
     }
 
     /// Returns the longest time between two exports with completed jobs. The stall detector defines a stall
@@ -259,7 +262,7 @@ impl PolicyContext<'_> {
     fn longest_pause(&self) -> Seconds {
         let (mut totals, mut busy) = ([0; WORKERS], Vec::new());
         let is_cumulative = self.scenario.engines[self.watch.engine].temporality == Temporality::Cumulative;
-        for export in self.ledger.between(self.watch.engine, 0, self.now) {
+        for export in self.ledger.exports_between(self.watch.engine, 0, self.now) {
             // A cumulative counter adds the completions of hidden exports to its next one.
             let total = &mut totals[export.worker];
             *total = if is_cumulative { *total } else { 0 } + export.truth.completed;
@@ -285,7 +288,7 @@ impl PolicyContext<'_> {
         // Lists the windows in which such a measurement certainly reached the loop.
         let windows = |has: &dyn Fn(&Measurement) -> bool| {
             let is_seen = |it: &&ExportRecord| has(&it.truth) && !it.is_hidden && it.is_delivered(scenario);
-            let exports = self.ledger.between(watch.engine, window_end(start), end).iter();
+            let exports = self.ledger.exports_between(watch.engine, window_end(start), end).iter();
             let mut ends: Vec<Seconds> = exports.filter(is_seen).map(|it| window_end(it.at)).collect();
             ends.dedup();
             ends.retain(|end| is_undisturbed(scenario, self.ledger, watch.engine, *end));
@@ -328,7 +331,7 @@ impl PolicyContext<'_> {
         }
     }
 
-    fn concerns(&self, obstacle: &Obstacle) -> bool {
+    fn is_affected_by(&self, obstacle: &Obstacle) -> bool {
         match obstacle {
             Obstacle::Replica | Obstacle::Windows | Obstacle::UnevenTelemetry | Obstacle::Series => true,
             Obstacle::Source(named) => *named == source(self.watch.engine),

@@ -46,7 +46,7 @@ pub(super) fn other_agent_key() -> &'static SecretKey {
     &KEYS[12]
 }
 
-pub(super) fn first(genesis: &Genesis, replicas: usize) -> VerifiedRoot {
+pub(super) fn first_root(genesis: &Genesis, replicas: usize) -> VerifiedRoot {
     let raw = |key: &SecretKey| Digest::from_bytes(key.public().to_bytes());
     let replica = |key: &SecretKey| RootReplica {
         keyid: key.public().id(),
@@ -77,18 +77,18 @@ pub(super) fn first(genesis: &Genesis, replicas: usize) -> VerifiedRoot {
         recovery: None,
         standby: false,
     };
-    VerifiedRoot::first(&sign(&root, 0)).expect("the owner signed the root")
+    VerifiedRoot::verify_first(&sign(&root, 0)).expect("the owner signed the root")
 }
 
 /// Returns the envelope of the next root, with the same replicas and rules 3.
-pub(super) fn next(before: &VerifiedRoot) -> Vec<u8> {
+pub(super) fn next_root_envelope(before: &VerifiedRoot) -> Vec<u8> {
     let root = successor(before);
     sign(&root, root.replicas.len())
 }
 
 /// Returns the envelope of a standby root: a pre-signed next root that switches the protocol to PBFT when the
 /// cluster-wide threat level calls for it.
-pub(super) fn standby(before: &VerifiedRoot) -> Vec<u8> {
+pub(super) fn standby_root_envelope(before: &VerifiedRoot) -> Vec<u8> {
     sign(&Root { protocol: Protocol::Pbft, standby: true, ..successor(before) }, 0)
 }
 

@@ -107,7 +107,7 @@ impl LoopScenario {
                 scenario.add_policy(kinds.swap_remove(random.index(kinds.len())), engine, random);
             }
         }
-        let (general, around_targets) = LoopFaultKind::groups();
+        let (general, around_targets) = LoopFaultKind::fault_groups();
         for _ in 0..random.between(1, 4) {
             scenario.add_fault(general[random.index(general.len())], random);
         }
@@ -202,12 +202,12 @@ impl LoopScenario {
     }
 
     /// Returns the faults that are active at this time.
-    pub(super) fn active(&self, now: Seconds) -> impl Iterator<Item = &LoopFault> {
+    pub(super) fn active_faults(&self, now: Seconds) -> impl Iterator<Item = &LoopFault> {
         self.faults.iter().filter(move |fault| fault.during.contains(&now))
     }
 
     pub(super) fn is_active(&self, kind: LoopFaultKind, now: Seconds) -> bool {
-        self.active(now).any(|fault| fault.kind == kind)
+        self.active_faults(now).any(|fault| fault.kind == kind)
     }
 
     /// Returns the faults of one kind that affect the target with index `watch`, whether or not they are
@@ -223,7 +223,7 @@ impl LoopScenario {
 
     /// Returns the indices of all instances of the template that the policy at `index` belongs to. The range
     /// is empty if that policy is not a template instance.
-    pub(super) fn fleet_of(&self, index: usize) -> Range<usize> {
+    pub(super) fn template_instances_of(&self, index: usize) -> Range<usize> {
         let PolicyWatch { kind, dag, .. } = self.watches[index];
         if kind == PolicyKind::Failures { index - dag..index - dag + DAGS } else { 0..0 }
     }
@@ -245,7 +245,7 @@ impl LoopScenario {
 
     /// Returns the active faults of a relay.
     pub(super) fn relay_faults(&self, relay: usize, now: Seconds) -> impl Iterator<Item = &LoopFault> {
-        self.active(now)
+        self.active_faults(now)
             .filter(move |it| it.kind.needs_relay() && self.engines[it.engine].relay == Some(relay))
     }
 
@@ -258,12 +258,12 @@ impl LoopScenario {
 
     /// Returns whether `replica` is affected by a fault that affects `count` replicas. Such a fault affects
     /// consecutive replicas, starting with the designated faulty replica `weak`.
-    pub(super) fn is_among(&self, replica: usize, count: u64) -> bool {
+    pub(super) fn is_among_affected(&self, replica: usize, count: u64) -> bool {
         (((replica + self.clocks.len() - self.weak) % self.clocks.len()) as u64) < count
     }
 
     /// Returns the number of faulty replicas that the committee tolerates.
-    pub(super) fn tolerated(&self) -> usize {
+    pub(super) fn tolerated_faults(&self) -> usize {
         quorate_types::CommitteeSize::new(self.clocks.len()).expect("the committee size is valid").faults()
     }
 }

@@ -111,7 +111,7 @@ impl LoopScenario {
 
     fn adapt_watches(&mut self, fault: &LoopFault, random: &mut Stream) {
         use LoopFaultKind as Kind;
-        let (kind, fleet): (_, Vec<usize>) = (fault.kind, self.fleet_of(fault.watch).collect());
+        let (kind, fleet): (_, Vec<usize>) = (fault.kind, self.template_instances_of(fault.watch).collect());
         let is_limited = kind == Kind::LimitedOutage
             || !matches!(kind, Kind::MassUndo | Kind::HarmfulTemplate) && random.chance(400);
         for dag in fleet {

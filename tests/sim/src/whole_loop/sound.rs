@@ -79,8 +79,8 @@ struct ExportSample<'a> {
 
 impl<'a> PlanClaim<'a> {
     /// Returns whether the plan's stated reason was true, allowing for `exception` if one is given.
-    pub(super) fn holds(self, exception: Option<Exception>) -> bool {
-        let (watch, view) = (self.watch, self.view(exception));
+    pub(super) fn was_true(self, exception: Option<Exception>) -> bool {
+        let (watch, view) = (self.watch, self.samples_under(exception));
         let gap = if self.has_interval_of_rules_2() { WINDOW } else { view.settings.usual_silence() };
         let allowed = (gap * u64::from(watch.milli_intervals)).div_ceil(1_000);
         let has_waiting = |end, jobs| view.max_sum(end, |it| it.queue) >= jobs;
@@ -88,28 +88,29 @@ impl<'a> PlanClaim<'a> {
             PolicyKind::Absent => view.is_silent(allowed, |_| true),
             PolicyKind::Inactive => view.is_silent(allowed, |it| it.beats > 0),
             PolicyKind::Stall => {
-                view.is_silent(3 * gap, |it| it.completed > 0) && view.lasts(0, |end, _| has_waiting(end, 1))
+                view.is_silent(3 * gap, |it| it.completed > 0)
+                    && view.has_symptom_lasted(0, |end, _| has_waiting(end, 1))
             }
-            PolicyKind::Backlog => view.lasts(watch.hold, |end, has_begun| {
-                has_waiting(end, if has_begun { watch.lasting_backlog() } else { BACKLOG })
+            PolicyKind::Backlog => view.has_symptom_lasted(watch.hold, |end, has_begun| {
+                has_waiting(end, if has_begun { watch.min_continuing_backlog() } else { BACKLOG })
             }),
-            PolicyKind::FewPollers => view.lasts(watch.hold, |end, _| {
+            PolicyKind::FewPollers => view.has_symptom_lasted(watch.hold, |end, _| {
                 let fewest = |window: &[&Measurement]| window.iter().map(|it| it.pollers).min().unwrap_or(0);
                 view.min_sum(end, fewest).is_some_and(|pollers| pollers <= FEW_POLLERS)
             }),
-            PolicyKind::FewCompletions => view.lasts(watch.hold, |end, _| {
+            PolicyKind::FewCompletions => view.has_symptom_lasted(watch.hold, |end, _| {
                 let completed = |window: &[&Measurement]| window.iter().map(|it| it.completed).sum();
                 view.min_sum(end, completed).is_some_and(|jobs| jobs <= watch.few_completions)
             }),
-            PolicyKind::FewJobs => view.count(SPAN, |it| it.completed) <= FEW_JOBS,
+            PolicyKind::FewJobs => view.count_events(SPAN, |it| it.completed) <= FEW_JOBS,
             PolicyKind::Failures => {
                 let span = watch.setup.span.min(self.end.saturating_sub(self.answered_until));
-                view.count(span, |it| it.failed[watch.dag]) >= FAILURES
+                view.count_events(span, |it| it.failed[watch.dag]) >= FAILURES
             }
-            PolicyKind::Latency => view.lasts(0, |end, _| view.is_slow(end)),
+            PolicyKind::Latency => view.has_symptom_lasted(0, |end, _| view.is_slow(end)),
             PolicyKind::Scale => match self.slots {
-                Some((before, after)) if after < before => view.fits_into(after),
-                Some(_) | None => view.count(3 * SPAN, |it| it.arrived + it.queue) > 0,
+                Some((before, after)) if after < before => view.load_fits_into(after),
+                Some(_) | None => view.count_events(3 * SPAN, |it| it.arrived + it.queue) > 0,
             },
         }
     }
@@ -118,7 +119,7 @@ impl<'a> PlanClaim<'a> {
     /// the workers export at different times, that interval is the shorter gap between their exports.
     fn has_interval_of_rules_2(self) -> bool {
         let delivered = |upgraded| {
-            let exports = self.ledger.between(self.watch.engine, upgraded, self.end).iter();
+            let exports = self.ledger.exports_between(self.watch.engine, upgraded, self.end).iter();
             exports.filter(|it| it.is_delivered(self.scenario)).count()
         };
         self.scenario.engines[self.watch.engine].is_staggered()
@@ -126,17 +127,17 @@ impl<'a> PlanClaim<'a> {
             && self.upgraded.is_some_and(|upgraded| delivered(upgraded) <= 2 * WORKERS)
     }
 
-    fn view(self, exception: Option<Exception>) -> ClaimSamples<'a> {
+    fn samples_under(self, exception: Option<Exception>) -> ClaimSamples<'a> {
         let hides = matches!(exception, Some(Exception::HiddenRequests | Exception::FalseTime));
         let sample = |export: &'a ExportRecord| {
             let is_believed = exception == Some(Exception::FalseTime)
-                && export.accepted_by.len() > self.scenario.tolerated();
+                && export.accepted_by.len() > self.scenario.tolerated_faults();
             match export.false_time.filter(|_| is_believed) {
                 Some(at) => ExportSample { export, at, is_optional: false },
                 None => ExportSample { export, at: export.at, is_optional: hides && export.is_hidden },
             }
         };
-        let exports = self.ledger.between(self.watch.engine, 0, self.end).iter();
+        let exports = self.ledger.exports_between(self.watch.engine, 0, self.end).iter();
         let mut samples: Vec<_> = exports.map(sample).filter(|sample| sample.at < self.end).collect();
         samples.sort_by_key(|sample| sample.at);
         ClaimSamples { claim: self, settings: &self.scenario.engines[self.watch.engine], exception, samples }
@@ -145,23 +146,27 @@ impl<'a> PlanClaim<'a> {
 
 impl<'a> ClaimSamples<'a> {
     /// Returns the samples in the `span` seconds before `end`.
-    fn before(&self, end: Seconds, span: Seconds) -> &[ExportSample<'a>] {
+    fn samples_before(&self, end: Seconds, span: Seconds) -> &[ExportSample<'a>] {
         let [start, end] =
             [end.saturating_sub(span), end].map(|time| self.samples.partition_point(|it| it.at < time));
         &self.samples[start..end]
     }
 
     /// Returns a worker's samples before `end`, newest first.
-    fn of_worker(&self, worker: usize, end: Seconds) -> impl Iterator<Item = &ExportSample<'a>> + Clone {
-        self.before(end, end).iter().rev().filter(move |sample| sample.export.worker == worker)
+    fn samples_of_worker(
+        &self,
+        worker: usize,
+        end: Seconds,
+    ) -> impl Iterator<Item = &ExportSample<'a>> + Clone {
+        self.samples_before(end, end).iter().rev().filter(move |sample| sample.export.worker == worker)
     }
 
     /// Returns the samples that may be a worker's current value in the window that ends at `end`, newest
     /// first. These are all its samples in that window, plus earlier ones until the result includes a sample
     /// that is not optional.
-    fn current(&self, worker: usize, end: Seconds) -> Vec<ExportSample<'a>> {
+    fn current_samples(&self, worker: usize, end: Seconds) -> Vec<ExportSample<'a>> {
         let mut current: Vec<ExportSample<'a>> = Vec::new();
-        for sample in self.of_worker(worker, end) {
+        for sample in self.samples_of_worker(worker, end) {
             if sample.at + WINDOW < end && current.iter().any(|it| !it.is_optional) {
                 break;
             }
@@ -172,7 +177,8 @@ impl<'a> ClaimSamples<'a> {
 
     /// Returns the highest sum of the workers' gauges at the end of a window.
     fn max_sum(&self, end: Seconds, gauge: impl Fn(&Measurement) -> u64) -> u64 {
-        let highest = |worker| self.current(worker, end).iter().map(|it| gauge(&it.export.truth)).max();
+        let highest =
+            |worker| self.current_samples(worker, end).iter().map(|it| gauge(&it.export.truth)).max();
         (0..WORKERS).filter_map(highest).sum()
     }
 
@@ -180,9 +186,9 @@ impl<'a> ClaimSamples<'a> {
     /// this run yet. `value` gets one worker's measurements in one window.
     fn min_sum(&self, end: Seconds, value: impl Fn(&[&Measurement]) -> u64) -> Option<u64> {
         // Without any request in the window there is no sum, rather than a sum of zero.
-        let has_sum = self.before(end, WINDOW).iter().any(|sample| !sample.is_optional);
+        let has_sum = self.samples_before(end, WINDOW).iter().any(|sample| !sample.is_optional);
         let lowest = |worker| {
-            let current = self.current(worker, end);
+            let current = self.current_samples(worker, end);
             let newest = current.first()?.at;
             if self.exception == Some(Exception::NewWorker) && newest + self.settings.interval < end {
                 return Some(0);
@@ -196,30 +202,30 @@ impl<'a> ClaimSamples<'a> {
 
     /// Returns the undelivered measurements just before `time`, which a cumulative stream adds to its next
     /// sample.
-    fn carried_over(&self, time: Seconds) -> impl Iterator<Item = &Measurement> {
+    fn undelivered_before(&self, time: Seconds) -> impl Iterator<Item = &Measurement> {
         let applies = self.exception == Some(Exception::PartialData)
             && self.settings.temporality == Temporality::Cumulative;
         let is_carried =
             move |it: &&ExportSample<'_>| applies && !it.export.is_delivered(self.claim.scenario);
         let carried =
-            (0..WORKERS).flat_map(move |worker| self.of_worker(worker, time).take_while(is_carried));
+            (0..WORKERS).flat_map(move |worker| self.samples_of_worker(worker, time).take_while(is_carried));
         carried.map(|sample| &sample.export.truth)
     }
 
     /// Returns the number of events that were exported in the last `span` seconds before the end of the
     /// window on which the plan was decided.
-    fn count(&self, span: Seconds, events: impl Fn(&Measurement) -> u64) -> u64 {
-        let samples = self.before(self.claim.end, span).iter().filter(|sample| !sample.is_optional);
-        let earlier = self.carried_over(self.claim.end.saturating_sub(span));
+    fn count_events(&self, span: Seconds, events: impl Fn(&Measurement) -> u64) -> u64 {
+        let samples = self.samples_before(self.claim.end, span).iter().filter(|sample| !sample.is_optional);
+        let earlier = self.undelivered_before(self.claim.end.saturating_sub(span));
         samples.map(|sample| &sample.export.truth).chain(earlier).map(events).sum()
     }
 
     /// Returns whether `slots` can serve the true load. The load may be measured over the capacity model's
     /// `keep` period or from the newest exports.
-    fn fits_into(&self, slots: u32) -> bool {
+    fn load_fits_into(&self, slots: u32) -> bool {
         let arrived = |window: &[&Measurement]| window.first().map_or(0, |newest| newest.arrived);
         let slots = u64::from(slots);
-        self.count(SPAN, |it| it.arrived) <= slots * SPAN
+        self.count_events(SPAN, |it| it.arrived) <= slots * SPAN
             || self
                 .min_sum(self.claim.end, arrived)
                 .is_some_and(|jobs| jobs <= slots * self.settings.interval)
@@ -244,7 +250,7 @@ impl<'a> ClaimSamples<'a> {
     /// Once the symptom has lasted that long, a window in which the loop could get no value does not end it.
     /// The previous value stays current until the next one is half an interval overdue. `shows` receives the
     /// end of a window and whether the symptom has already started.
-    fn lasts(&self, hold: Seconds, shows: impl Fn(Seconds, bool) -> bool) -> bool {
+    fn has_symptom_lasted(&self, hold: Seconds, shows: impl Fn(Seconds, bool) -> bool) -> bool {
         let (mut since, mut has_lasted, mut shown, mut current_for) = (None, false, None, 0);
         for window in self.samples.chunk_by(|one, next| window_end(one.at) == window_end(next.at)) {
             let end = window_end(window[0].at);
@@ -270,7 +276,7 @@ impl<'a> ClaimSamples<'a> {
         let has_newest = |worker| {
             // A counter that exported in an earlier window counts only as a range.
             let span = if watch.kind == PolicyKind::FewCompletions { WINDOW } else { self.settings.interval };
-            self.of_worker(worker, end).next().is_some_and(|ExportSample { export, at, .. }| {
+            self.samples_of_worker(worker, end).next().is_some_and(|ExportSample { export, at, .. }| {
                 at + span >= end && !export.is_hidden && export.is_delivered(scenario)
             })
         };
@@ -284,13 +290,13 @@ impl<'a> ClaimSamples<'a> {
             let slow = latencies.iter().filter(|latency| **latency >= self.claim.watch.latency).count();
             slow > 0 && 10 * slow >= latencies.len()
         };
-        let window = self.before(end, WINDOW);
+        let window = self.samples_before(end, WINDOW);
         let truths = || window.iter().map(|sample| &sample.export.truth);
         if self.exception != Some(Exception::PartialData) {
             let mut certain = window.iter().filter(|it| !it.is_optional).map(|it| &it.export.truth);
             return is_slow(&mut truths()) || is_slow(&mut certain);
         }
-        let earlier: Vec<_> = self.carried_over(end - WINDOW).collect();
+        let earlier: Vec<_> = self.undelivered_before(end - WINDOW).collect();
         let is_partial = !earlier.is_empty()
             || !window.iter().all(|sample| sample.export.is_delivered(self.claim.scenario));
         is_partial && truths().chain(earlier).any(|it| is_slow(&mut std::iter::once(it)))

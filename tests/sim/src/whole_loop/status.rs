@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::{
     cluster::LoopCluster,
     replica::{LoopReplica, ReplicaProcess},
-    time::{Seconds, end_of},
+    time::{Seconds, end_of_window},
 };
 use quorate_cycle::{
     TelemetryProblemTracker,
@@ -101,21 +101,21 @@ impl StatusBuilder {
     }
 
     /// Returns why the target with this index is not being served, if it is not.
-    fn unserved<'a>(
+    fn unserved_reason<'a>(
         &self,
         state: &'a ReplicatedState,
         index: usize,
         now: Seconds,
     ) -> Option<UnservedTarget<'a>> {
         let (target, agreed) = (&state.genesis().targets[index].id, state.now().unwrap_or_default());
-        let belief = state.belief(index)?;
-        let fault = TargetFault::of(
+        let belief = state.target_view(index)?;
+        let fault = TargetFault::from_flags(
             belief.unreadable_since.is_some(),
             belief.restraints.is_contested(),
             belief.restraints.backoff_until.is_some_and(|until| agreed < until),
         );
         let may_act = state.operations().target(index)?.mode() == Mode::Act;
-        let unreported = state.unreported(index).filter(|_| may_act).map(Certified::document);
+        let unreported = state.plan_without_receipt(index).filter(|_| may_act).map(Certified::document);
         let overdue = unreported.filter(|plan| agreed.since(plan.issued_at) > Millis::from_secs(OVERDUE));
         let unapplied = overdue.map(|plan| (plan.seq, plan.issued_at));
         let is_agent_silent = self.agent_seen.get(target).is_some_and(|seen| now >= seen + OVERDUE);
@@ -146,15 +146,16 @@ pub(super) fn read(
         (!cluster.has_quorum()).then_some(("a quorum", true)),
         replica.is_clock_off.then_some(("a correct clock", false)),
     ];
-    let unserved = genesis.present_targets().filter_map(|(index, _)| builder.unserved(state, index, now));
+    let unserved =
+        genesis.present_targets().filter_map(|(index, _)| builder.unserved_reason(state, index, now));
     let sources = process.monitor.sources().by_source.iter();
     let facts = HealthInputs {
         not_ready: not_ready.into_iter().flatten().collect(),
         now: agreed,
         window_lag: builder.progress.lag(state.newest_closed(), replica.clock(), parameters),
         without_series_since: builder.progress.without_series_since(),
-        is_settled: builder.progress.is_settled(agreed, parameters),
-        unreachable_peers: vec!["a peer"; cluster.replicas.len() - cluster.running().count()],
+        is_settled: builder.progress.is_past_warm_up(agreed, parameters),
+        unreachable_peers: vec!["a peer"; cluster.replicas.len() - cluster.running_replicas().count()],
         peers_not_voting: Vec::new(),
         unserved_targets: unserved.collect(),
         unknown_sources: sources
@@ -162,7 +163,10 @@ pub(super) fn read(
             .collect(),
         replicas_without_telemetry: vec![
             "a peer";
-            builder.visibility.uneven(TelemetryDifference::Missing).len()
+            builder
+                .visibility
+                .replicas_with_difference(TelemetryDifference::Missing)
+                .len()
         ],
         // The replicas without telemetry already rule out `full`.
         has_unreadable_source: false,
@@ -174,7 +178,7 @@ pub(super) fn read(
     let unprepared = builder
         .blocked
         .iter()
-        .filter(|it| !blocked_policies::is_blind(it.by) && it.by != blocked_policies::HALTED);
+        .filter(|it| !blocked_policies::prevents_detection(it.by) && it.by != blocked_policies::HALTED);
     obstacles.extend(unprepared.map(|it| Obstacle::Unprepared { policy: it.policy.clone(), by: it.by }));
     let is_stopped = |index| state.operations().target(index).is_some_and(TargetControls::is_stopped);
     let stopped = genesis.present_targets().filter(|(index, _)| is_stopped(*index));
@@ -182,7 +186,7 @@ pub(super) fn read(
     LoopStatus {
         replica: replica.index,
         started: builder.started,
-        closed: state.newest_closed().map_or(0, end_of),
+        closed: state.newest_closed().map_or(0, end_of_window),
         is_full: level == HealthLevel::Full,
         obstacles,
     }

@@ -68,7 +68,7 @@ impl LoopSummary {
 
     /// Returns the kinds of plans, faults and statuses that no run had.
     #[must_use]
-    pub fn unexercised(&self) -> Vec<String> {
+    pub fn unexercised_cases(&self) -> Vec<String> {
         let plans = PolicyKind::VARIANTS.iter().copied().map(CoverageEvent::Plan);
         let faults = LoopFaultKind::VARIANTS.iter().copied().map(CoverageEvent::Fault);
         let all = plans.chain(faults).chain([

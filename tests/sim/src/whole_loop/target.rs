@@ -47,11 +47,11 @@ pub(super) struct SimulatedTarget {
 impl SimulatedTarget {
     pub(super) fn new(scenario: &LoopScenario, index: usize) -> Self {
         let watch = &scenario.watches[index];
-        let declared = watch.target().kind.first_state();
+        let declared = watch.target().kind.initial_state();
         let is_wrong = scenario.faults_of(index, LoopFaultKind::WrongInitial).next().is_some();
         Self {
             id: watch.target_id(),
-            state: if is_wrong { other_than(declared) } else { declared },
+            state: if is_wrong { manually_changed_state(declared) } else { declared },
             answered: None,
             planned: None,
             moved: None,
@@ -78,12 +78,12 @@ impl SimulatedTarget {
     }
 
     /// Records that the agent has signed a receipt with the target's state.
-    pub(super) const fn note_receipt(&mut self) {
+    pub(super) const fn record_receipt(&mut self) {
         (self.is_known, self.unobserved_since) = (true, None);
     }
 
     /// Records that the cluster does not have this target, or uses rules that do not observe targets.
-    pub(super) const fn note_untracked(&mut self, now: Seconds) {
+    pub(super) const fn record_untracked(&mut self, now: Seconds) {
         (self.is_known, self.changed_by_hand, self.unobserved_since) = (false, None, Some(now));
     }
 
@@ -98,7 +98,7 @@ impl SimulatedTarget {
 }
 
 /// Returns the state to which a person would change a target.
-pub(super) fn other_than(state: DesiredState) -> DesiredState {
+pub(super) fn manually_changed_state(state: DesiredState) -> DesiredState {
     match state.amount() {
         Some(slots) => DesiredState::Slots { slots: if slots > 8 { slots - 2 } else { slots + 2 } },
         None if state == (DesiredState::Paused {}) => DesiredState::Running {},

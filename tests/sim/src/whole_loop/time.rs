@@ -21,7 +21,7 @@ pub(super) const fn wall_time(now: Seconds, ahead: i64) -> UnixMillis {
 }
 
 /// Returns the first second after a window.
-pub(super) const fn end_of(window: WindowIndex) -> Seconds {
+pub(super) const fn end_of_window(window: WindowIndex) -> Seconds {
     window.close(Millis::from_secs(WINDOW)).as_millis().saturating_sub(START_MS) / 1_000
 }
 

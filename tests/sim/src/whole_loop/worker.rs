@@ -22,7 +22,7 @@ use quorate_documents::{
 };
 use quorate_execute::agent::{
     AgentState, AgentStep, ApplyGoal, DecisionInputs, Freshness, HeadHighWaterMark, IdleReason, PlanProgress,
-    ReceiptDetails, TrustConfig, entry_of, judge,
+    ReceiptDetails, TrustConfig, decide_next_step, entry_of,
 };
 use quorate_knowledge::log::command::ControlCommand;
 use quorate_types::{CycleNumber, Millis, Shard, TargetId};
@@ -86,15 +86,15 @@ impl AgentWorkerModel {
         self.forget_observation();
     }
 
-    pub(super) fn head_mark(&self) -> Option<&HeadHighWaterMark> {
+    pub(super) fn head_high_water_mark(&self) -> Option<&HeadHighWaterMark> {
         self.memory.head()
     }
 
-    pub(super) fn admit(&mut self, head: &Certified<Head>) {
+    pub(super) fn admit_head(&mut self, head: &Certified<Head>) {
         self.memory.raise_head(head);
     }
 
-    pub(super) fn trust(&mut self, roots: &Roots) {
+    pub(super) fn set_trusted_roots(&mut self, roots: &Roots) {
         self.trust.roots = roots.clone();
     }
 
@@ -124,7 +124,7 @@ impl AgentWorkerModel {
             let (monotonic, wall) = (Millis::from_secs(now), wall_time(now, 0));
             let situation =
                 DecisionInputs { head, plan: plan.as_deref(), observed, freshness, monotonic, wall };
-            match judge(&self.trust, &self.memory, &situation) {
+            match decide_next_step(&self.trust, &self.memory, &situation) {
                 AgentStep::Fetch { seq, .. } => {
                     plan = Some(self.fetch(cluster, seq)?);
                     continue;
@@ -136,14 +136,20 @@ impl AgentWorkerModel {
                 AgentStep::Apply { plan, aim, .. } => return self.apply(round, target, *plan, aim),
                 AgentStep::AlreadyThere { plan, state } => {
                     target.answered = Some(now);
-                    self.conclude(round, target, *plan, done(ReceiptOutcome::Noop {}), state);
+                    self.finish_plan(round, target, *plan, finished_progress(ReceiptOutcome::Noop {}), state);
                 }
                 AgentStep::AlreadyBack { plan, state } => {
-                    self.conclude(round, target, *plan, PlanProgress::RolledBack {}, state);
+                    self.finish_plan(round, target, *plan, PlanProgress::RolledBack {}, state);
                 }
                 AgentStep::Refuse { plan, why } => {
                     let state = self.read(round, target)?;
-                    self.conclude(round, target, *plan, done(ReceiptOutcome::Refused { why }), state);
+                    self.finish_plan(
+                        round,
+                        target,
+                        *plan,
+                        finished_progress(ReceiptOutcome::Refused { why }),
+                        state,
+                    );
                 }
                 AgentStep::Wait(idle) => self.observe(round, target, idle),
                 AgentStep::Discard(_) | AgentStep::Stop(_) => {}
@@ -155,7 +161,7 @@ impl AgentWorkerModel {
 
     fn fetch(&self, cluster: &LoopCluster, seq: CycleNumber) -> Option<Vec<u8>> {
         let before = CycleNumber::new(seq.number().saturating_sub(1));
-        cluster.running().find_map(|(_, process)| {
+        cluster.running_replicas().find_map(|(_, process)| {
             let plans = process.feed.plans_after(&self.trust.target, before)?;
             plans.first().filter(|plan| plan.document().seq == seq).map(|plan| plan.envelope().to_json())
         })
@@ -164,7 +170,7 @@ impl AgentWorkerModel {
     /// Returns the target's state, or reports that it cannot be read.
     fn read(&mut self, round: WorkerContext<'_>, target: &SimulatedTarget) -> Option<DesiredState> {
         if round.scenario.affects(self.watch, LoopFaultKind::Unreadable, round.now) {
-            self.record(round, TargetReadResult::Unreadable);
+            self.record_observation(round, TargetReadResult::Unreadable);
             return None;
         }
         Some(target.state)
@@ -181,25 +187,28 @@ impl AgentWorkerModel {
         self.memory.start_applying(plan.clone(), before, aim);
         if round.scenario.affects(self.watch, LoopFaultKind::Unchangeable, round.now) {
             if is_rollback {
-                self.memory.left_unchanged();
+                self.memory.record_target_unchanged();
             } else {
-                self.conclude(
+                self.finish_plan(
                     round,
                     target,
                     plan,
-                    done(ReceiptOutcome::Refused { why: Refusal::TargetFailed }),
+                    finished_progress(ReceiptOutcome::Refused { why: Refusal::TargetFailed }),
                     before,
                 );
             }
             return None;
         }
         let change = AgentChange { watch: self.watch, seq: plan.document().seq, before, is_rollback };
-        target.state = aim.of(plan.document());
+        target.state = aim.state_in(plan.document());
         target.planned = (!is_rollback).then_some((round.now, before));
         target.answered = Some(round.now);
-        let progress =
-            if is_rollback { PlanProgress::RolledBack {} } else { done(ReceiptOutcome::Applied {}) };
-        self.conclude(round, target, plan, progress, before);
+        let progress = if is_rollback {
+            PlanProgress::RolledBack {}
+        } else {
+            finished_progress(ReceiptOutcome::Applied {})
+        };
+        self.finish_plan(round, target, plan, progress, before);
         Some(change)
     }
 
@@ -214,17 +223,17 @@ impl AgentWorkerModel {
         self.next_read = round.now + OBSERVE_EVERY;
         let Some(state) = self.read(round, target) else { return };
         let in_force = self.memory.plan().filter(|_| idle == IdleReason::UpToDate);
-        let in_force = in_force.and_then(|mark| Some((&mark.plan, mark.resting_state()?)));
+        let in_force = in_force.and_then(|mark| Some((&mark.plan, mark.expected_idle_state()?)));
         let Some((plan, resting)) = in_force.filter(|(_, resting)| *resting != state) else {
-            return self.record(round, TargetReadResult::State(state));
+            return self.record_observation(round, TargetReadResult::State(state));
         };
         // Under rules 3, equal states show that the agent itself changed nothing.
         let has_roster = round.head.is_some_and(|head| head.document().roster.is_some());
         let (plan, before) = (plan.clone(), if has_roster { state } else { resting });
-        self.conclude(round, target, plan, done(ReceiptOutcome::Reverted {}), before);
+        self.finish_plan(round, target, plan, finished_progress(ReceiptOutcome::Reverted {}), before);
     }
 
-    fn record(&mut self, round: WorkerContext<'_>, found: TargetReadResult) {
+    fn record_observation(&mut self, round: WorkerContext<'_>, found: TargetReadResult) {
         let Some(entry) = round.head.and_then(|head| entry_of(head.document(), &self.trust.target)) else {
             return;
         };
@@ -238,7 +247,7 @@ impl AgentWorkerModel {
             .is_none_or(|it| (it.seq, it.found) != (entry.seq, found) && found != TargetReadResult::Served);
     }
 
-    fn conclude(
+    fn finish_plan(
         &mut self,
         round: WorkerContext<'_>,
         target: &mut SimulatedTarget,
@@ -247,25 +256,25 @@ impl AgentWorkerModel {
         before: DesiredState,
     ) {
         self.next_read = round.now + OBSERVE_EVERY;
-        self.record(round, TargetReadResult::Served);
+        self.record_observation(round, TargetReadResult::Served);
         let outcome = if let PlanProgress::Done { outcome } = &progress {
             outcome.clone()
         } else {
             ReceiptOutcome::Reverted {}
         };
         let account = ReceiptDetails { outcome, before, after: target.state, at: wall_time(round.now, 0) };
-        self.memory.conclude(plan, progress, account, agent_key());
-        target.note_receipt();
+        self.memory.record_outcome(plan, progress, account, agent_key());
+        target.record_receipt();
     }
 
     pub(super) fn send_receipts(&mut self, cluster: &mut LoopCluster, now: Seconds) {
         while let Some(envelope) = self.memory.outbox().first().filter(|_| cluster.answers_agents()) {
             cluster.submit(ControlCommand::Receipt { envelope: envelope.to_json() }.encode(), now);
-            self.memory.receipt_accepted();
+            self.memory.remove_accepted_receipt();
         }
     }
 }
 
-const fn done(outcome: ReceiptOutcome) -> PlanProgress {
+const fn finished_progress(outcome: ReceiptOutcome) -> PlanProgress {
     PlanProgress::Done { outcome }
 }

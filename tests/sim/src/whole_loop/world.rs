@@ -21,7 +21,7 @@ use super::{
     status::{self, LoopStatus, Obstacle},
     summary::{CoverageEvent, LoopOutcome},
     target::SimulatedTarget,
-    time::{RUN, Seconds, WINDOW, end_of},
+    time::{RUN, Seconds, WINDOW, end_of_window},
 };
 use quorate_cycle::{CycleOutput, CycleResult, health::TargetFault};
 use quorate_documents::{plan::PlanReason, rules::Rules};
@@ -92,7 +92,7 @@ pub(super) fn run(scenario: &LoopScenario, trace: Option<&mut dyn FnMut(&str)>) 
         counts: BTreeMap::new(),
         trace,
     };
-    world.note_scenario();
+    world.trace_scenario();
     let violation = world.run().err().map(|violation| format!("at {} s: {violation}", world.now));
     LoopOutcome { seed: scenario.seed, violation, counts: world.counts }
 }
@@ -121,7 +121,7 @@ impl LoopWorld<'_, '_> {
         self.network.deliver(scenario, &mut self.cluster.replicas, now);
         if self.operator.submitted.is_some_and(|at| self.cluster.has_pending(at)) {
             self.last_operator_request = now;
-            self.containment.reset_setbacks();
+            self.containment.reset_undo_counts();
         }
         for (replica, output) in self.cluster.step(scenario, now) {
             self.observe(replica, &output)?;
@@ -149,7 +149,8 @@ impl LoopWorld<'_, '_> {
         // A replica with a wrong clock withholds its reports, which is the pattern `lagging`.
         let is_threat = |it: &LoopFault| {
             [LoopFaultKind::ReplicaDown, LoopFaultKind::ReplicaClock].contains(&it.kind)
-                || it.kind == LoopFaultKind::ClusterDown && it.amount <= self.scenario.tolerated() as u64
+                || it.kind == LoopFaultKind::ClusterDown
+                    && it.amount <= self.scenario.tolerated_faults() as u64
         };
         let has_cause = self.scenario.faults.iter().any(|it| is_threat(it) && it.during.start <= self.now);
         if has_cause { Ok(()) } else { Err("a standby root took effect without a threat".to_owned()) }
@@ -158,7 +159,7 @@ impl LoopWorld<'_, '_> {
     /// Records for each target whether the cluster has it, and whether the agent may and can serve it.
     fn follow_targets(&mut self) {
         let (scenario, now) = (self.scenario, self.now);
-        if let Some((_, process)) = self.cluster.running().next() {
+        if let Some((_, process)) = self.cluster.running_replicas().next() {
             let (state, key) = (process.cycle.state(), agent_key().public());
             let genesis = state.genesis();
             for (listing, target) in self.listings.iter_mut().zip(&self.targets) {
@@ -179,8 +180,8 @@ impl LoopWorld<'_, '_> {
             let (listing, is_served) = (self.listings[index], self.is_served(index));
             let target = &mut self.targets[index];
             if !listing.is_tracked {
-                target.note_untracked(now);
-                self.containment.forget(index);
+                target.record_untracked(now);
+                self.containment.forget_target(index);
             }
             let is_hidden = scenario.faults.iter().any(|fault| fault.hides_state(index, now));
             let is_observable = listing.is_tracked && is_served && !is_hidden && self.cluster.has_quorum();
@@ -229,7 +230,7 @@ impl LoopWorld<'_, '_> {
             && folded.block.height().number() > self.checked.1
         {
             self.checked.1 = folded.block.height().number();
-            folded.changes.iter().for_each(|change| self.note_change(change));
+            folded.changes.iter().for_each(|change| self.trace_change(change));
         } else if let CycleOutput::Decided(decided) = output
             && decided.cycle > self.checked.0
         {
@@ -240,10 +241,10 @@ impl LoopWorld<'_, '_> {
     }
 
     fn check_plans(&mut self, decided: &CycleResult) -> Result<(), String> {
-        let (scenario, end) = (self.scenario, end_of(decided.window));
+        let (scenario, end) = (self.scenario, end_of_window(decided.window));
         for (_, plan) in &decided.plans {
             let (before, after) = (plan.preconditions.state, plan.desired);
-            self.note(|| format!("plan for {}: {before} -> {after}", plan.target));
+            self.trace_line(|| format!("plan for {}: {before} -> {after}", plan.target));
             // Rules 2 do not guarantee sound plans, and counts from rules 2 stay in use for one `SPAN`.
             if self.upgraded.is_some_and(|upgraded| end < upgraded + SPAN + 3 * WINDOW) {
                 continue;
@@ -263,18 +264,20 @@ impl LoopWorld<'_, '_> {
             };
             let is_repeated = watch.kind == PolicyKind::Failures
                 && plan.reason != PlanReason::Rollback
-                && !fresh.holds(None)
-                && !Exception::VARIANTS.iter().any(|it| fresh.holds(Some(*it)));
-            self.containment.note_plan(scenario, index, plan, is_repeated, self.now);
+                && !fresh.was_true(None)
+                && !Exception::VARIANTS.iter().any(|it| fresh.was_true(Some(*it)));
+            self.containment.record_plan(scenario, index, plan, is_repeated, self.now);
             if plan.reason == PlanReason::Rollback && self.have_failures_risen(index) {
                 self.count(CoverageEvent::Rollback);
-            } else if claim.holds(None) {
+            } else if claim.was_true(None) {
                 self.count(CoverageEvent::Plan(watch.kind));
                 if slots.is_some_and(|(before, after)| after < before) {
                     self.count(CoverageEvent::ScaleDown);
                 }
-            } else if let Some(exception) = Exception::VARIANTS.iter().find(|it| claim.holds(Some(**it))) {
-                self.note(|| format!("its reason was false, which no replica could detect: {exception:?}"));
+            } else if let Some(exception) = Exception::VARIANTS.iter().find(|it| claim.was_true(Some(**it))) {
+                self.trace_line(|| {
+                    format!("its reason was false, which no replica could detect: {exception:?}")
+                });
                 self.count(CoverageEvent::Excused(*exception));
             } else {
                 return Err(format!(
@@ -305,7 +308,9 @@ impl LoopWorld<'_, '_> {
         let mut statuses: Vec<LoopStatus> = Vec::new();
         if now % WINDOW == WINDOW - 1 {
             self.follow_policies();
-            statuses.extend(self.cluster.running().map(|running| status::read(&self.cluster, running, now)));
+            statuses.extend(
+                self.cluster.running_replicas().map(|running| status::read(&self.cluster, running, now)),
+            );
         }
         for status in &statuses {
             self.count(if status.is_full { CoverageEvent::Full } else { CoverageEvent::NotFull });
@@ -317,14 +322,14 @@ impl LoopWorld<'_, '_> {
                 }
             }
             if !status.obstacles.is_empty() {
-                self.note(|| format!("status of r{}: {:?}", status.replica, status.obstacles));
+                self.trace_line(|| format!("status of r{}: {:?}", status.replica, status.obstacles));
             }
             honest::check(scenario, &self.network.ledger, &self.watched_since, status, now)
                 .and_then(|()| self.targets.iter().try_for_each(|it| honest::check_target(it, status, now)))
                 .map_err(|why| format!("not honest: {why}"))?;
         }
         // A cluster without any running replica has no status, which an operator notices.
-        if self.cluster.running().next().is_none() {
+        if self.cluster.running_replicas().next().is_none() {
             statuses.push(LoopStatus {
                 replica: 0,
                 started: now,
@@ -359,7 +364,7 @@ impl LoopWorld<'_, '_> {
 
     /// Records which policies are currently in force.
     fn follow_policies(&mut self) {
-        let Some((_, process)) = self.cluster.running().next() else { return };
+        let Some((_, process)) = self.cluster.running_replicas().next() else { return };
         let genesis = process.cycle.state().genesis();
         if genesis.rules != Rules::Three {
             self.upgraded = Some(self.now);
@@ -381,23 +386,23 @@ impl LoopWorld<'_, '_> {
         *self.counts.entry(what).or_default() += 1;
     }
 
-    fn note(&mut self, line: impl FnOnce() -> String) {
+    fn trace_line(&mut self, line: impl FnOnce() -> String) {
         if let Some(trace) = &mut self.trace {
             trace(&format!("{:>3} s  {}", self.now, line()));
         }
     }
 
-    fn note_scenario(&mut self) {
+    fn trace_scenario(&mut self) {
         let LoopScenario { first_rules, clocks, weak, engines, watches, incidents, faults, .. } =
             self.scenario;
-        self.note(|| format!("{first_rules}, replicas' clocks {clocks:?}, weak replica r{weak}"));
-        engines.iter().for_each(|it| self.note(|| format!("{it:?}")));
-        watches.iter().for_each(|it| self.note(|| format!("{it:?}")));
-        incidents.iter().for_each(|it| self.note(|| format!("{it:?}")));
-        faults.iter().for_each(|it| self.note(|| format!("{it:?}")));
+        self.trace_line(|| format!("{first_rules}, replicas' clocks {clocks:?}, weak replica r{weak}"));
+        engines.iter().for_each(|it| self.trace_line(|| format!("{it:?}")));
+        watches.iter().for_each(|it| self.trace_line(|| format!("{it:?}")));
+        incidents.iter().for_each(|it| self.trace_line(|| format!("{it:?}")));
+        faults.iter().for_each(|it| self.trace_line(|| format!("{it:?}")));
     }
 
-    fn note_change(&mut self, change: &FoldChange) {
+    fn trace_change(&mut self, change: &FoldChange) {
         use quorate_documents::reading::IndicatorReading;
         if let FoldChange::WindowClosed(closed) = change {
             let describe = |reading: &IndicatorReading| match reading {
@@ -407,19 +412,19 @@ impl LoopWorld<'_, '_> {
                 IndicatorReading::Unknown => "unknown".to_owned(),
             };
             let readings = || closed.readings.iter().map(describe).collect::<Vec<_>>().join(", ");
-            let (end, reports) = (end_of(closed.window), closed.reporters.len());
-            self.note(|| format!("window up to {end} s, {reports} reports: {}", readings()));
+            let (end, reports) = (end_of_window(closed.window), closed.reporters.len());
+            self.trace_line(|| format!("window up to {end} s, {reports} reports: {}", readings()));
         } else if let FoldChange::ReceiptLogged { receipt, .. } = change {
-            self.note(|| format!("receipt for {}: {:?}", receipt.target, receipt.outcome));
+            self.trace_line(|| format!("receipt for {}: {:?}", receipt.target, receipt.outcome));
         } else if let FoldChange::Target { target, fact } = change {
-            self.note(|| format!("{target}: {fact:?}"));
+            self.trace_line(|| format!("{target}: {fact:?}"));
             if matches!(**fact, TargetFact::PlanWithdrawn(_)) {
                 self.count(CoverageEvent::Withdrawn);
             }
         } else if let FoldChange::PoliciesChanged(_) = change {
-            self.note(|| "new policies or targets".to_owned());
+            self.trace_line(|| "new policies or targets".to_owned());
         } else if let FoldChange::EpochEnded(_) = change {
-            self.note(|| "new root".to_owned());
+            self.trace_line(|| "new root".to_owned());
         } else if matches!(
             change,
             FoldChange::PlanRefused { .. }
@@ -427,7 +432,7 @@ impl LoopWorld<'_, '_> {
                 | FoldChange::OperatorRequestRefused { .. }
                 | FoldChange::RootRefused(_)
         ) {
-            self.note(|| format!("{change:?}"));
+            self.trace_line(|| format!("{change:?}"));
         }
     }
 }

@@ -4,7 +4,7 @@
 //! Outlines reference every batch, however small. Invariant: the invariant checks see each message as the
 //! consensus core emitted it, and adversaries receive full proposals.
 
-use super::{ConsensusWorld, Participant, WorldEvent, number};
+use super::{ConsensusWorld, Participant, WorldEvent, index_as_u64};
 use crate::{
     scenario::BatchAttack,
     wire::{SimMessage, WirePayload},
@@ -54,7 +54,7 @@ impl ConsensusWorld<'_> {
         let WirePayload::Consensus(message) = &letter.words else { return None };
         let is_for_honest = self.scenario.is_honest(letter.to);
         let (batches, now) = self.batches_of(letter.from)?;
-        batches.sent(now, message);
+        batches.record_sent(now, message);
         batches.outline(now, letter.to, message).filter(|_| is_for_honest)
     }
 
@@ -83,7 +83,7 @@ impl ConsensusWorld<'_> {
                     _ => continue,
                 };
                 let words = WirePayload::Consensus(Message::Commands(batch.into()));
-                self.invariants.adversary_sent(&words);
+                self.invariants.record_adversary_message(&words);
                 self.send(&SimMessage { from, to, words, mark: None });
             }
         }
@@ -95,14 +95,14 @@ impl ConsensusWorld<'_> {
         let is_honest = self.scenario.is_honest(to);
         let (WirePayload::Consensus(message), Some((batches, now))) = (&letter.words, self.batches_of(to))
         else {
-            return self.arrive(letter);
+            return self.deliver_message(letter);
         };
         batches.receive(now, from, message.clone());
         if is_honest {
-            return self.pump_batches(to);
+            return self.drain_batch_outputs(to);
         }
         while batches.poll_output().is_some() {}
-        self.arrive(letter);
+        self.deliver_message(letter);
     }
 
     pub(super) fn receive_batch_message(&mut self, from: ReplicaIndex, to: ReplicaIndex, bytes: &[u8]) {
@@ -116,22 +116,24 @@ impl ConsensusWorld<'_> {
             BatchMessage::Outline(_) => "outline",
             BatchMessage::Missing { .. } => "batch missing",
         };
-        self.trace.event(self.now_ms, &[28, number(from), number(to)], || format!("{from} -> {to}: {what}"));
+        self.trace.event(self.now_ms, &[28, index_as_u64(from), index_as_u64(to)], || {
+            format!("{from} -> {to}: {what}")
+        });
         if self.batch_attack_of(to) != Some(BatchAttack::NeverDelivers)
             && let Some((batches, now)) = self.batches_of(to)
         {
             batches.handle(now, from, message);
-            self.pump_batches(to);
+            self.drain_batch_outputs(to);
         }
     }
 
     pub(super) fn forget_batches(&mut self, replica: ReplicaIndex, committed: &Block) {
         if let Some((batches, now)) = self.batches_of(replica) {
-            batches.committed(now, committed);
+            batches.record_commit(now, committed);
         }
     }
 
-    pub(super) fn pump_batches(&mut self, me: ReplicaIndex) {
+    pub(super) fn drain_batch_outputs(&mut self, me: ReplicaIndex) {
         let Some((batches, now)) = self.batches_of(me) else { return };
         batches.handle_timer(now);
         if let Some(due) = batches.next_timeout() {
@@ -140,7 +142,7 @@ impl ConsensusWorld<'_> {
         while let Some(output) = self.batches_of(me).and_then(|(batches, _)| batches.poll_output()) {
             match output {
                 BatchOutput::Deliver(from, message) => {
-                    self.arrive(SimMessage { from, to: me, words: message.into(), mark: None });
+                    self.deliver_message(SimMessage { from, to: me, words: message.into(), mark: None });
                 }
                 BatchOutput::Ask(to, missing) => self.post_batch_message(me, to, &missing),
                 BatchOutput::Answer(to, whole) => {

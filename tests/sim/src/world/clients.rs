@@ -3,7 +3,7 @@
 //! This module signs nothing. `CommandSigner` does the signing. Invariant: a command is registered with the
 //! invariant checks before any replica receives it.
 
-use super::{ConsensusWorld, Participant, TrackedCommand, WorldEvent, number};
+use super::{ConsensusWorld, Participant, TrackedCommand, WorldEvent, index_as_u64};
 use crate::{
     requests::{RequestKind, operator_key},
     telemetry::wall_clock,
@@ -18,8 +18,9 @@ impl ConsensusWorld<'_> {
         let at = submission.at;
         let command = Command::new(format!("command {index}").into_bytes(), submission.body.clone());
         let command = command.expect("the command is within the size limit");
-        self.trace.event(self.now_ms, &[13, number(at), index as u64], || format!("{at}: command {index}"));
-        self.invariants.submitted(&command);
+        self.trace
+            .event(self.now_ms, &[13, index_as_u64(at), index as u64], || format!("{at}: command {index}"));
+        self.invariants.record_submitted(&command);
         self.submitted.push(TrackedCommand { command: command.clone(), at, incarnation: None });
         self.start_deadline();
         self.submit_false_batches(index);
@@ -37,7 +38,7 @@ impl ConsensusWorld<'_> {
             let taken = node.handle(self.now_ms, Input::Submit(submitted.command.clone()));
             self.invariants.require(taken.is_ok(), || format!("{at} has no capacity for a command"));
         }
-        self.pump(at);
+        self.drain_outputs(at);
     }
 
     /// Signs and submits a scheduled operator request, or replays an earlier command.
@@ -70,9 +71,9 @@ impl ConsensusWorld<'_> {
 
     /// Submits the same command to each of these replicas.
     pub(super) fn submit_to_replicas(&mut self, share: CommandClass, command: &Command, at: &[ReplicaIndex]) {
-        self.invariants.submitted(command);
+        self.invariants.record_submitted(command);
         for replica in at.iter().copied() {
-            let words = [27, number(replica), u64::from(command.digest().as_bytes()[0])];
+            let words = [27, index_as_u64(replica), u64::from(command.digest().as_bytes()[0])];
             self.trace.event(self.now_ms, &words, || format!("{replica}: {:?}", command.digest()));
             match self.participants.get_mut(&replica) {
                 Some(Participant::Honest(node)) => {
@@ -83,7 +84,7 @@ impl ConsensusWorld<'_> {
                 Some(Participant::Adversary(adversary)) => adversary.submit(self.now_ms, command),
                 None => {}
             }
-            self.pump(replica);
+            self.drain_outputs(replica);
         }
     }
 

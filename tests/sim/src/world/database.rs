@@ -62,7 +62,7 @@ impl ConsensusWorld<'_> {
         };
         let found = JournalMark { epoch: EPOCH, signed: core.signed_slot(), height: core.committed_height() };
         let is_refused = found.is_older_than(*recorded);
-        let is_whole = self.scenario.is_sound(replica) && self.scenario.plants.is_empty();
+        let is_whole = self.scenario.is_correct(replica) && self.scenario.plants.is_empty();
         self.invariants.require(!(is_refused && is_whole), || {
             format!("{replica}'s database refuses its intact journal")
         });

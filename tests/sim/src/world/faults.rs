@@ -4,7 +4,7 @@
 //! The scenario determines the faults and their times. Invariant: after healing, no link is cut or slow, no
 //! disk is full and no replica is down, except for permanent damage.
 
-use super::{ConsensusWorld, Participant, TrackedCommand, WorldEvent, liveness_bound_ms, number};
+use super::{ConsensusWorld, Participant, TrackedCommand, WorldEvent, index_as_u64, liveness_bound_ms};
 use crate::{
     disk::{Crash, SimDisk},
     scenario::{DiskDamage, ScenarioFault},
@@ -21,7 +21,7 @@ impl ConsensusWorld<'_> {
     pub(super) fn inject_fault(&mut self, index: usize) {
         let fault = self.scenario.faults[index].1.clone();
         self.trace.event(self.now_ms, &[14, index as u64], || format!("fault: {fault:?}"));
-        self.count(&fault);
+        self.count_fault(&fault);
         match fault {
             ScenarioFault::Cut { from, to, for_ms } => self.cut(from, to, for_ms),
             ScenarioFault::Partition { part, for_ms } => {
@@ -48,26 +48,26 @@ impl ConsensusWorld<'_> {
                 if let Some(Participant::Honest(node)) = self.participants.get_mut(&replica) {
                     node.advance_clock(by_ms);
                 }
-                self.pump(replica);
+                self.drain_outputs(replica);
             }
             ScenarioFault::SetClock { replica, skew_ms } => {
                 if let Some(Participant::Honest(node)) = self.participants.get_mut(&replica) {
                     node.set_wall_clock(skew_ms);
                 }
-                self.pump(replica);
+                self.drain_outputs(replica);
             }
             ScenarioFault::SyncFails { .. }
             | ScenarioFault::Full { .. }
             | ScenarioFault::Copy { .. }
             | ScenarioFault::Damage { .. } => {
-                self.disk_fault(&fault);
+                self.inject_disk_fault(&fault);
             }
         }
     }
 
     /// Counts a fault that takes effect immediately. Crashes are counted when they occur, and disks count
     /// their own faults.
-    fn count(&mut self, fault: &ScenarioFault) {
+    fn count_fault(&mut self, fault: &ScenarioFault) {
         let counts = match fault {
             ScenarioFault::Cut { from, to, .. } | ScenarioFault::Clog { from, to, .. } => from != to,
             ScenarioFault::Partition { part, .. } => !part.is_empty() && part.len() < self.all_replicas.len(),
@@ -100,21 +100,21 @@ impl ConsensusWorld<'_> {
         }
     }
 
-    fn disk_fault(&mut self, fault: &ScenarioFault) {
+    fn inject_disk_fault(&mut self, fault: &ScenarioFault) {
         match *fault {
-            ScenarioFault::SyncFails { replica } => self.on_disk(replica, SimDisk::fail_next_sync),
+            ScenarioFault::SyncFails { replica } => self.with_disk(replica, SimDisk::fail_next_sync),
             ScenarioFault::Full { replica, for_ms } => {
-                self.on_disk(replica, |disk| disk.set_full(true));
+                self.with_disk(replica, |disk| disk.set_full(true));
                 self.push(self.now_ms + for_ms, WorldEvent::DiskFreed(replica));
             }
-            ScenarioFault::Copy { replica } => self.on_disk(replica, SimDisk::take_backup),
+            ScenarioFault::Copy { replica } => self.with_disk(replica, SimDisk::take_backup),
             ScenarioFault::Damage { replica, damage, away_ms } => {
                 if let Some(Participant::Honest(node)) = self.participants.get_mut(&replica) {
                     node.crash(Crash::Power);
                 }
                 match damage {
-                    DiskDamage::Rot => self.on_disk(replica, SimDisk::flip_random_bit),
-                    DiskDamage::OlderCopy => self.on_disk(replica, SimDisk::restore_backup),
+                    DiskDamage::Rot => self.with_disk(replica, SimDisk::flip_random_bit),
+                    DiskDamage::OlderCopy => self.with_disk(replica, SimDisk::restore_backup),
                     DiskDamage::Gone => drop(self.gone.insert(replica)),
                 }
                 self.push(self.now_ms + away_ms, WorldEvent::Restart(replica));
@@ -130,14 +130,14 @@ impl ConsensusWorld<'_> {
         }
     }
 
-    pub(super) fn on_disk(&self, replica: ReplicaIndex, work: impl Fn(&SimDisk)) {
+    pub(super) fn with_disk(&self, replica: ReplicaIndex, work: impl Fn(&SimDisk)) {
         if let Some(Participant::Honest(node)) = self.participants.get(&replica) {
             work(node.disk());
         }
     }
 
     pub(super) fn free_disk_space(&mut self, replica: ReplicaIndex) {
-        self.on_disk(replica, |disk| disk.set_full(false));
+        self.with_disk(replica, |disk| disk.set_full(false));
         self.restart(replica);
     }
 
@@ -148,14 +148,14 @@ impl ConsensusWorld<'_> {
 
     pub(super) fn restore_link(&mut self, from: ReplicaIndex, to: ReplicaIndex) {
         if self.network.restore_link(from, to) {
-            self.link(from, to);
+            self.schedule_connection(from, to);
         }
     }
 
     /// Schedules a connection between two replicas, if the link works in both directions.
-    pub(super) fn link(&mut self, one: ReplicaIndex, other: ReplicaIndex) {
+    pub(super) fn schedule_connection(&mut self, one: ReplicaIndex, other: ReplicaIndex) {
         if one != other && self.network.is_link_up(one, other) && self.network.is_link_up(other, one) {
-            let spread = (number(one) * 7 + number(other) * 3) % RECONNECT_MS;
+            let spread = (index_as_u64(one) * 7 + index_as_u64(other) * 3) % RECONNECT_MS;
             self.push(self.now_ms + 1 + spread, WorldEvent::Connect { at: one, peer: other });
             self.push(self.now_ms + 1 + spread, WorldEvent::Connect { at: other, peer: one });
         }
@@ -167,8 +167,8 @@ impl ConsensusWorld<'_> {
         if node.core().is_some() || self.gone.contains(&replica) || early {
             return;
         }
-        self.trace.event(self.now_ms, &[15, number(replica)], || format!("{replica} starts"));
-        self.invariants.started(replica);
+        self.trace.event(self.now_ms, &[15, index_as_u64(replica)], || format!("{replica} starts"));
+        self.invariants.record_start(replica);
         if self.scenario.joins.is_some_and(|(joins, _)| joins == replica) && node.incarnation() == 0 {
             *self.faults.entry("joined late").or_default() += 1;
         }
@@ -189,7 +189,7 @@ impl ConsensusWorld<'_> {
                 return;
             }
             Err(error) => {
-                let damaged = !self.scenario.is_sound(replica);
+                let damaged = !self.scenario.is_correct(replica);
                 self.invariants.require(damaged, || format!("{replica} refused its own journal: {error}"));
                 *self.faults.entry("journal refused").or_default() += u64::from(damaged);
                 return;
@@ -198,14 +198,14 @@ impl ConsensusWorld<'_> {
         if !self.check_journal(replica) {
             return;
         }
-        self.pump(replica);
+        self.drain_outputs(replica);
         for peer in self.all_replicas.clone() {
-            self.link(replica, peer);
+            self.schedule_connection(replica, peer);
         }
     }
 
     pub(super) fn on_crash(&mut self, replica: ReplicaIndex, why: &'static str) {
-        self.trace.event(self.now_ms, &[16, number(replica)], || format!("{replica} crashes: {why}"));
+        self.trace.event(self.now_ms, &[16, index_as_u64(replica)], || format!("{replica} crashes: {why}"));
         *self.faults.entry(why).or_default() += 1;
         let away_ms = self.downtime_ms.remove(&replica);
         self.push(self.now_ms + away_ms.unwrap_or(RESTART_MS), WorldEvent::Restart(replica));
@@ -225,10 +225,10 @@ impl ConsensusWorld<'_> {
             }
             self.restart(replica);
         }
-        self.note_healing();
+        self.record_healing();
         for (index, one) in self.all_replicas.clone().into_iter().enumerate() {
             for other in self.all_replicas.clone().into_iter().skip(index + 1) {
-                self.link(one, other);
+                self.schedule_connection(one, other);
             }
         }
         for index in 0..self.submitted.len() {
@@ -242,7 +242,7 @@ impl ConsensusWorld<'_> {
             }
         }
         // A command that only a replica with a damaged disk received may be lost with that disk.
-        let kept = self.submitted.iter().filter(|submitted| self.scenario.is_sound(submitted.at));
+        let kept = self.submitted.iter().filter(|submitted| self.scenario.is_correct(submitted.at));
         self.waiting = Some(kept.map(|submitted| submitted.command.digest()).collect());
         self.remove_committed();
         let judged_ms = self.now_ms + liveness_bound_ms(self.scenario.replicas);

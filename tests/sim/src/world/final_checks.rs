@@ -13,7 +13,7 @@ const MAX_RETAINED_CHECKPOINTS: usize = 4;
 
 impl ConsensusWorld<'_> {
     /// Records the replicas' views and the committed height at the time when all faults end.
-    pub(super) fn note_healing(&mut self) {
+    pub(super) fn record_healing(&mut self) {
         let core = |replica: &ReplicaIndex| match self.participants.get(replica) {
             Some(Participant::Honest(node)) => node.core(),
             Some(Participant::Adversary(_)) | None => None,
@@ -25,7 +25,7 @@ impl ConsensusWorld<'_> {
     }
 
     /// Records the first new height that any replica commits after all faults end.
-    pub(super) fn note_recovery(&mut self, by: ReplicaIndex) {
+    pub(super) fn record_recovery(&mut self, by: ReplicaIndex) {
         let Some((view, height)) = self.healed_at else { return };
         if self.recovered.is_none()
             && self.before_probes.is_none()
@@ -42,7 +42,7 @@ impl ConsensusWorld<'_> {
     pub(super) fn remove_committed(&mut self) {
         let Some(waiting) = &mut self.waiting else { return };
         let (scenario, everybody, invariants) = (&self.scenario, &self.all_replicas, &self.invariants);
-        let sound = || everybody.iter().copied().filter(|replica| scenario.is_sound(*replica));
+        let sound = || everybody.iter().copied().filter(|replica| scenario.is_correct(*replica));
         waiting.retain(|command| sound().any(|replica| !invariants.has_committed(replica, *command)));
         if waiting.is_empty() && self.settled_after_ms.is_none() {
             self.settled_after_ms = Some(self.now_ms - self.scenario.heal_ms);
@@ -58,7 +58,7 @@ impl ConsensusWorld<'_> {
         self.remove_committed();
         self.invariant_every_command_is_committed("although the cluster is idle");
         self.invariant_all_idle_in_same_state();
-        self.conclude();
+        self.finish_or_probe();
     }
 
     pub(super) fn run_final_checks(&mut self) {
@@ -67,7 +67,7 @@ impl ConsensusWorld<'_> {
         self.invariant_every_command_is_committed("within the bound");
         if healed_ms > liveness_bound_ms(self.scenario.replicas) {
             self.invariant_all_idle_in_same_state();
-            self.conclude();
+            self.finish_or_probe();
         }
     }
 
@@ -79,7 +79,7 @@ impl ConsensusWorld<'_> {
     fn invariant_all_idle_in_same_state(&mut self) {
         self.invariant_there_is_a_plan_unless_stopped();
         let nodes = self.participants.iter().filter_map(|(replica, seat)| match seat {
-            Participant::Honest(node) => self.scenario.is_sound(*replica).then_some((*replica, node)),
+            Participant::Honest(node) => self.scenario.is_correct(*replica).then_some((*replica, node)),
             Participant::Adversary(_) => None,
         });
         // A leader that sends its block to only some replicas keeps those replicas active. If they number at
@@ -133,7 +133,7 @@ impl ConsensusWorld<'_> {
             self.invariants.require(planned, || format!("{target} is not stopped and has no new plan"));
             for (replica, seat) in &self.participants {
                 let Participant::Honest(node) = seat else { continue };
-                if node.core().is_some() && self.scenario.is_sound(*replica) {
+                if node.core().is_some() && self.scenario.is_correct(*replica) {
                     let known = node.newest_plan(&target);
                     self.invariants.require(known == newest, || {
                         format!("{replica} has plan {known} as the newest for {target}, expected {newest}")

@@ -37,8 +37,8 @@ impl ConsensusWorld<'_> {
         node.core()
     }
 
-    fn sound_replicas(&self) -> impl Iterator<Item = ReplicaIndex> {
-        self.all_replicas.iter().copied().filter(|replica| self.scenario.is_sound(*replica))
+    fn correct_replicas(&self) -> impl Iterator<Item = ReplicaIndex> {
+        self.all_replicas.iter().copied().filter(|replica| self.scenario.is_correct(*replica))
     }
 
     /// Starts the deadline of the newest submitted command.
@@ -50,14 +50,15 @@ impl ConsensusWorld<'_> {
 
     pub(super) fn invariant_committed_by_the_deadline(&mut self, index: usize) {
         let TrackedCommand { command, at, .. } = &self.submitted[index];
-        let lacking =
-            self.sound_replicas().find(|replica| !self.invariants.has_committed(*replica, command.digest()));
+        let lacking = self
+            .correct_replicas()
+            .find(|replica| !self.invariants.has_committed(*replica, command.digest()));
         self.invariants.require(lacking.is_none(), || format!("a command of {at} has missed its deadline"));
     }
 
     /// Tops up the backlogs. Only the last command of each batch gets a deadline, because the others are
     /// ahead of it.
-    pub(super) fn overload(&mut self) {
+    pub(super) fn top_up_backlogs(&mut self) {
         for at in self.all_replicas.clone().into_iter().take(LOADED_REPLICAS) {
             let waiting = self.core(at).map_or(usize::MAX, Core::pending_commands);
             for _ in 0..(LOADED_REPLICAS * BACKLOG)
@@ -66,9 +67,9 @@ impl ConsensusWorld<'_> {
                 .min(3)
             {
                 let head = |number| (format!("{} {number}", self.submitted.len()), []);
-                let batch = Command::many(&Vec::from_iter((0..BATCH).map(head)))
+                let batch = Command::new_batch(&Vec::from_iter((0..BATCH).map(head)))
                     .expect("the commands are within the size limit");
-                batch.iter().for_each(|command| self.invariants.submitted(command));
+                batch.iter().for_each(|command| self.invariants.record_submitted(command));
                 let Some(Participant::Honest(node)) = self.participants.get_mut(&at) else { continue };
                 let (command, incarnation) = (batch[BATCH - 1].clone(), Some(node.incarnation()));
                 let queued = node.handle(self.now_ms, Input::QueueAll(batch));
@@ -76,7 +77,7 @@ impl ConsensusWorld<'_> {
                     self.submitted.push(TrackedCommand { command, at, incarnation });
                     self.start_deadline();
                 }
-                self.pump(at);
+                self.drain_outputs(at);
             }
         }
         if self.now_ms + TOP_UP_MS < self.scenario.heal_ms {
@@ -108,7 +109,7 @@ impl ConsensusWorld<'_> {
     /// Random scenarios skip the probes in three cases. An adversary may withhold its proposals from a
     /// replica, a replica that stays slow may receive none in time, and without suspicions a PBFT replica may
     /// wait alone for the next view.
-    pub(super) fn conclude(&mut self) {
+    pub(super) fn finish_or_probe(&mut self) {
         // The only replica of a committee sends no votes.
         let signed = |replica| {
             let (core, is_alone) = (self.core(replica)?, self.scenario.replicas == 1);
@@ -117,7 +118,7 @@ impl ConsensusWorld<'_> {
         let stays_slow = |(at_ms, fault): &(u64, ScenarioFault)| {
             *at_ms > self.scenario.heal_ms && matches!(fault, ScenarioFault::Slow { .. })
         };
-        let now: BTreeMap<ReplicaIndex, Slot> = self.sound_replicas().filter_map(signed).collect();
+        let now: BTreeMap<ReplicaIndex, Slot> = self.correct_replicas().filter_map(signed).collect();
         let is_owed = self.scenario.stress.is_some()
             || self.scenario.adversaries.is_empty()
                 && !self.scenario.faults.iter().any(stays_slow)

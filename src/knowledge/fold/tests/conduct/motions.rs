@@ -1,6 +1,6 @@
 //! Tests for motions and drills: which signatures count, when a drill may start, and when it must stop.
 
-use super::{ConductHarness, GOOD, NO_MESSAGES, NO_VOTES, replica_index};
+use super::{ConductHarness, HEALTHY_COUNTS, NO_MESSAGES, NO_VOTES, replica_index};
 use crate::conduct::{ConductResponse, ConductSettings, Drill, DrillEnd, DrillFault, Motion, ThreatLevel};
 use quorate_types::Millis;
 
@@ -21,9 +21,9 @@ fn drill_end(watched: &ConductHarness) -> Option<DrillEnd> {
     watched.overview().drill.expect("a drill was ordered").end
 }
 
-/// COND-M1, COND-M2.
+/// Checks rules COND-M1, COND-M2.
 #[test]
-fn a_lift_needs_operators_of_enough_owners_after_the_last_offence() {
+fn restoring_a_replica_needs_enough_owners_to_sign_after_its_last_offence() {
     let (mut watched, lift) = (healthy_committee(4), Motion::Lift { replica: replica_index(2) });
     watched.submit_offence(2);
     watched.sign(0, &lift);
@@ -38,7 +38,7 @@ fn a_lift_needs_operators_of_enough_owners_after_the_last_offence() {
     assert_eq!(watched.overview().motions, []);
 }
 
-/// COND-M3.
+/// Checks rule COND-M3.
 #[test]
 fn operators_can_only_order_a_proposed_quarantine() {
     let (mut watched, quarantine) = (healthy_committee(4), Motion::Quarantine { replica: replica_index(2) });
@@ -52,7 +52,7 @@ fn operators_can_only_order_a_proposed_quarantine() {
 }
 
 #[test]
-fn a_motion_out_of_bounds_is_refused_with_its_reason() {
+fn a_conduct_request_with_out_of_range_values_is_refused_with_a_reason() {
     let usual = ConductSettings::default();
     let set = |settings| Motion::Settings { settings };
     for (motion, why) in [
@@ -75,7 +75,7 @@ fn a_motion_out_of_bounds_is_refused_with_its_reason() {
     }
 }
 
-/// COND-M1, COND-D1.
+/// Checks rules COND-M1, COND-D1.
 #[test]
 fn a_drill_needs_the_owners_of_all_its_replicas_and_a_committee_without_faults() {
     let mut watched = healthy_committee(7);
@@ -88,7 +88,7 @@ fn a_drill_needs_the_owners_of_all_its_replicas_and_a_committee_without_faults()
     assert!(watched.sign(0, &drill(&[0], 60)).is_some_and(|why| why.starts_with("r3 is suspect or missed")));
 }
 
-/// COND-D2, COND-D3.
+/// Checks rules COND-D2, COND-D3.
 #[test]
 fn a_drill_costs_no_standing_and_stops_on_timeout_failure_or_evidence() {
     let mut drilled = healthy_committee(7);
@@ -99,7 +99,7 @@ fn a_drill_costs_no_standing_and_stops_on_timeout_failure_or_evidence() {
         } else if observer == 0 {
             NO_MESSAGES
         } else {
-            GOOD
+            HEALTHY_COUNTS
         }
     });
     assert_eq!(drill_end(&drilled), None);
@@ -120,13 +120,13 @@ fn a_drill_costs_no_standing_and_stops_on_timeout_failure_or_evidence() {
     assert_eq!(after(|it| drop(it.sign(2, &Motion::EndDrill {}))).0, aborted);
 }
 
-/// COND-D1.
+/// Checks rule COND-D1.
 #[test]
 fn consecutive_drills_cannot_hide_a_pattern() {
     let mut watched = healthy_committee(4);
     watched.sign(0, &drill(&[0], 10));
     for _ in 0..20 {
-        watched.run_windows(1, |_, peer| if peer == 0 { NO_VOTES } else { GOOD });
+        watched.run_windows(1, |_, peer| if peer == 0 { NO_VOTES } else { HEALTHY_COUNTS });
         assert!(watched.sign(0, &drill(&[0], 10)).is_some());
     }
     assert_eq!(watched.responses(0), [ConductResponse::Noted]);

@@ -14,7 +14,7 @@ use quorate_types::{
 
 impl ConductHarness {
     /// Returns the merged interval of the queue length in the newest window.
-    fn queue(&self) -> Option<[i64; 2]> {
+    fn merged_queue_length(&self) -> Option<[i64; 2]> {
         let IndicatorReading::Fresh(interval) = self.closed.as_ref()?.readings[0] else { return None };
         Some([interval.low, interval.high].map(|value| Quantity::to_i64(value).expect("a whole number")))
     }
@@ -30,7 +30,7 @@ impl ConductHarness {
     }
 }
 
-/// COND-G2, COND-R3, COND-R6.
+/// Checks rules COND-G2, COND-R3, COND-R6.
 #[test]
 fn an_offence_costs_60_points_once_and_responses_are_not_enforced_until_enabled() {
     let mut watched = ConductHarness::new(4);
@@ -54,7 +54,7 @@ fn an_offence_costs_60_points_once_and_responses_are_not_enforced_until_enabled(
         facts.map(ConductFact::to_string).collect::<Vec<_>>()
     };
     let in_force = |watched: &ConductHarness| {
-        watched.replicas.state.conduct().map(|conduct| conduct.in_force(Quarantine).len())
+        watched.replicas.state.conduct().map(|conduct| conduct.replicas_under_response(Quarantine).len())
     };
     assert_eq!(
         quarantines(&watched),
@@ -71,17 +71,17 @@ fn an_offence_costs_60_points_once_and_responses_are_not_enforced_until_enabled(
     assert_eq!(in_force(&watched), Some(1));
 }
 
-/// COND-R4.
+/// Checks rule COND-R4.
 #[test]
 fn a_quarantined_replicas_values_count_only_when_too_few_reports_remain() {
     let mut watched = ConductHarness::new(4);
     watched.values = [10, 20, 900, 30].map(Some).into();
     watched.submit_offence(2);
     watched.run_healthy_windows(1);
-    assert_eq!(watched.queue(), Some([20, 30]), "the quarantine is not enforced yet");
+    assert_eq!(watched.merged_queue_length(), Some([20, 30]), "the quarantine is not enforced yet");
     watched.change_settings(|settings| settings.respond = true);
     watched.run_healthy_windows(1);
-    assert_eq!(watched.queue(), Some([10, 30]));
+    assert_eq!(watched.merged_queue_length(), Some([10, 30]));
     assert_eq!(
         watched.closed.as_ref().map(|closed| closed.reporters.len()),
         Some(4),
@@ -89,12 +89,12 @@ fn a_quarantined_replicas_values_count_only_when_too_few_reports_remain() {
     );
     watched.values[3] = None;
     watched.run_healthy_windows(1);
-    assert_eq!(watched.queue(), Some([10, 900]), "two reports would be too few to merge");
+    assert_eq!(watched.merged_queue_length(), Some([10, 900]), "two reports would be too few to merge");
 }
 
-/// COND-R3, COND-R5.
+/// Checks rules COND-R3, COND-R5.
 #[test]
-fn quarantines_double_good_votes_halve_them_and_the_third_proposes_a_removal() {
+fn quarantines_double_in_length_are_halved_by_voting_and_lead_to_proposed_removal_after_three() {
     let mut watched = ConductHarness::new(4);
     watched.change_settings(|settings| settings.quarantine_ms = Millis::from_secs(80));
     watched.run_healthy_windows(1);
@@ -107,7 +107,7 @@ fn quarantines_double_good_votes_halve_them_and_the_third_proposes_a_removal() {
         (windows, watched.responses(2).contains(&RemovalProposed))
     };
     assert_eq!(
-        [super::GOOD, super::GOOD, NO_VOTES].map(&mut serve),
+        [super::HEALTHY_COUNTS, super::HEALTHY_COUNTS, NO_VOTES].map(&mut serve),
         [(Some(4), false), (Some(8), false), (Some(30), true)]
     );
     let again = ControlCommand::Evidence(watched.double_report(2, 3));
@@ -117,7 +117,7 @@ fn quarantines_double_good_votes_halve_them_and_the_third_proposes_a_removal() {
     ));
 }
 
-/// COND-R2, COND-R3, COND-R5.
+/// Checks rules COND-R2, COND-R3, COND-R5.
 #[test]
 fn at_most_f_replicas_are_quarantined_and_two_kinds_of_offence_propose_a_removal() {
     let mut watched = ConductHarness::new(4);
@@ -138,7 +138,7 @@ fn at_most_f_replicas_are_quarantined_and_two_kinds_of_offence_propose_a_removal
     assert_eq!([3, 1].map(|it| watched.responses(it).contains(&RemovalProposed)), [false, true]);
 }
 
-/// COND-G1, COND-G3, COND-R1.
+/// Checks rules COND-G1, COND-G3, COND-R1.
 #[test]
 fn a_pattern_costs_one_point_per_window_but_never_reduces_influence_or_quarantines() {
     let mut watched = ConductHarness::new(4);
@@ -152,7 +152,7 @@ fn a_pattern_costs_one_point_per_window_but_never_reduces_influence_or_quarantin
     );
 }
 
-/// COND-G5.
+/// Checks rule COND-G5.
 #[test]
 fn standing_passes_to_the_owners_new_key_and_the_retired_key_changes_nothing() {
     let mut first = ConductHarness::new(4);
@@ -163,7 +163,7 @@ fn standing_passes_to_the_owners_new_key_and_the_retired_key_changes_nothing() {
     // r1 moves to another index, the owner of r2 switches to a new key, and a new owner joins.
     let owners = [1, 0, 4, 3, 2].map(|owner| format!("owner-{owner}"));
     let mut second = ConductHarness::from_replicas(
-        first.replicas.next_epoch(&[1, 0, 8, 3, 9], operators().with_replicas_of(owners)),
+        first.replicas.next_epoch(&[1, 0, 8, 3, 9], operators().with_replica_owners(owners)),
     );
     let held: Vec<_> = second
         .overview()
@@ -178,7 +178,7 @@ fn standing_passes_to_the_owners_new_key_and_the_retired_key_changes_nothing() {
     assert_eq!(second.replicas.state.root(), before);
 }
 
-/// COND-G6.
+/// Checks rule COND-G6.
 #[test]
 fn evidence_expires_after_its_retention_and_cannot_be_resubmitted() {
     let mut watched = ConductHarness::new(4);
@@ -198,9 +198,12 @@ fn evidence_expires_after_its_retention_and_cannot_be_resubmitted() {
 }
 
 #[test]
-fn a_case_needs_the_signatures_of_f_plus_one_over_the_same_bytes() {
+fn a_conduct_case_needs_f_plus_one_replicas_to_sign_the_same_bytes() {
     let mut watched = ConductHarness::new(4);
-    watched.run_windows(2, |observer, peer| if (observer, peer) == (0, 2) { NO_VOTES } else { super::GOOD });
+    watched.run_windows(
+        2,
+        |observer, peer| if (observer, peer) == (0, 2) { NO_VOTES } else { super::HEALTHY_COUNTS },
+    );
     watched.submit_offence(2);
     let (keys, state) = (&watched.replicas.keys, &watched.replicas.state);
     let (committee, conduct) =
@@ -220,8 +223,8 @@ fn a_case_needs_the_signatures_of_f_plus_one_over_the_same_bytes() {
     let [own, same, other] =
         [(&case, 0), (&case, 1), (&lie, 2)].map(|(case, signer)| case.sign(&keys[signer]).to_json());
     assert!(matches!(VerifiedCase::verify(&own, committee), Err(CaseError::Envelope(_))));
-    assert_eq!(VerifiedCase::gather([&own[..], &own, &other, b"{}"], committee), None);
-    let gathered = VerifiedCase::gather([&other[..], &own, &same], committee)
+    assert_eq!(VerifiedCase::combine_envelopes([&own[..], &own, &other, b"{}"], committee), None);
+    let gathered = VerifiedCase::combine_envelopes([&other[..], &own, &same], committee)
         .expect("two replicas signed the same case");
     assert_eq!((gathered.case(), gathered.signers()), (&case, &[replica_index(0), replica_index(1)][..]));
     assert_eq!(VerifiedCase::verify(&gathered.envelope().to_json(), committee), Ok(gathered.clone()));

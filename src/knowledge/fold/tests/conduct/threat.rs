@@ -1,6 +1,6 @@
 //! Tests for the threat level and for the standby roots that it activates.
 
-use super::{ConductHarness, FoldHarness, GOOD, LATE_PROPOSALS, NO_VOTES};
+use super::{ConductHarness, FoldHarness, HEALTHY_COUNTS, LATE_PROPOSALS, NO_VOTES};
 use crate::{
     conduct::ThreatLevel::{Critical, High, Low, Medium},
     fold::tests::epochs::bootstrapped,
@@ -12,20 +12,20 @@ use quorate_documents::{
 };
 use quorate_types::{Digest, Protocol};
 
-/// COND-T1, COND-T2.
+/// Checks rules COND-T1, COND-T2.
 #[test]
 fn the_threat_level_rises_quickly_and_falls_slowly() {
     let mut watched = ConductHarness::new(4);
     let mut after = |windows, r2, r3| {
-        watched.run_windows(windows, |_, peer| [GOOD, GOOD, r2, r3][peer]);
+        watched.run_windows(windows, |_, peer| [HEALTHY_COUNTS, HEALTHY_COUNTS, r2, r3][peer]);
         watched.overview().threat.level
     };
-    assert_eq!(after(2, NO_VOTES, GOOD), Low);
-    assert_eq!(after(1, NO_VOTES, GOOD), Medium);
-    assert_eq!(after(4, LATE_PROPOSALS, GOOD), High);
+    assert_eq!(after(2, NO_VOTES, HEALTHY_COUNTS), Low);
+    assert_eq!(after(1, NO_VOTES, HEALTHY_COUNTS), Medium);
+    assert_eq!(after(4, LATE_PROPOSALS, HEALTHY_COUNTS), High);
     assert_eq!(after(6, LATE_PROPOSALS, NO_VOTES), Critical);
-    assert_eq!(after(30, GOOD, GOOD), Critical, "the patterns took some windows to fade");
-    assert_eq!(after(8, GOOD, GOOD), Low);
+    assert_eq!(after(30, HEALTHY_COUNTS, HEALTHY_COUNTS), Critical, "the patterns took some windows to fade");
+    assert_eq!(after(8, HEALTHY_COUNTS, HEALTHY_COUNTS), Low);
     watched.submit_offence(1);
     let history = watched.overview().threat.history;
     assert_eq!(history[0].to_string(), "threat level medium: r2 withholds_votes");
@@ -37,7 +37,7 @@ fn the_threat_level_rises_quickly_and_falls_slowly() {
 
 /// Returns a cluster and two pre-signed (standby) roots: one switches the cluster to PBFT, and the other
 /// switches it back.
-fn with_roots() -> (ConductHarness, Root, Root) {
+fn cluster_with_standby_roots() -> (ConductHarness, Root, Root) {
     let (replicas, next) = bootstrapped();
     let there = Root { protocol: Protocol::Pbft, standby: true, ..next };
     let back = Root {
@@ -59,15 +59,16 @@ impl ConductHarness {
     }
 
     fn start_epoch(&self, next: &VerifiedRoot) -> Self {
-        let state = self.replicas.state.clone().succeeded(next.committee().clone(), next.operators().clone());
+        let state =
+            self.replicas.state.clone().into_next_epoch(next.committee().clone(), next.operators().clone());
         Self::from_replicas(FoldHarness { keys: self.replicas.keys.clone(), state })
     }
 }
 
-/// COND-T3, COND-T4.
+/// Checks rules COND-T3, COND-T4.
 #[test]
-fn standby_roots_switch_the_protocol_there_and_back_and_not_too_often() {
-    let (mut first, there, back) = with_roots();
+fn standby_roots_switch_the_protocol_and_back_with_a_minimum_time_between_switches() {
+    let (mut first, there, back) = cluster_with_standby_roots();
     assert!(
         matches!(first.submit_root(&back), Some(RootRefusal::NotVerified(_))),
         "its predecessor root has not been submitted"
@@ -94,10 +95,10 @@ fn standby_roots_switch_the_protocol_there_and_back_and_not_too_often() {
     assert_eq!(switches, [(there.epoch, Protocol::Pbft), (back.epoch, Protocol::HotStuff2)]);
 }
 
-/// COND-T3.
+/// Checks rule COND-T3.
 #[test]
-fn a_standby_root_may_only_make_a_recommended_change_and_another_root_cancels_it() {
-    let (mut watched, there, back) = with_roots();
+fn a_standby_root_may_only_switch_to_a_recommended_protocol_and_another_root_cancels_it() {
+    let (mut watched, there, back) = cluster_with_standby_roots();
     let fewer = Root { replicas: there.replicas[..3].to_vec(), ..there.clone() };
     for root in [
         fewer,
@@ -112,15 +113,15 @@ fn a_standby_root_may_only_make_a_recommended_change_and_another_root_cancels_it
     ));
     assert_eq!([&there, &back].map(|root| watched.submit_root(root)), [None, None]);
     let other = signed_envelope(ROOT_TYPE, Root { standby: false, ..there }.to_bytes(), &owner_keys());
-    let other =
-        VerifiedRoot::following(watched.replicas.state.before(), &other).expect("the owners have signed it");
+    let other = VerifiedRoot::verify_successor(watched.replicas.state.as_predecessor(), &other)
+        .expect("the owners have signed it");
     assert_eq!(watched.start_epoch(&other).overview().standby, []);
 }
 
-/// COND-T3, COND-T4.
+/// Checks rules COND-T3, COND-T4.
 #[test]
-fn an_expiring_standby_root_is_refused_and_a_known_offender_prevents_a_stable_leader() {
-    let (mut watched, there, _) = with_roots();
+fn an_expiring_standby_root_is_refused_and_a_proven_offender_prevents_a_switch_to_pbft() {
+    let (mut watched, there, _) = cluster_with_standby_roots();
     let soon = Root { not_after: super::super::at(2_000), ..there.clone() };
     assert!(matches!(watched.submit_root(&soon), Some(RootRefusal::Expires(_))));
     assert_eq!(watched.submit_root(&there), None);

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::{
-    CountedReports, MergeOutcome, ReportGroup, indicator, key, level, number, size, summary_with_value,
+    CountedReports, MergeOutcome, ReportGroup, gauge_summary, indicator, key, number, size,
+    summary_with_value,
 };
 use crate::windows::{
     report::IncreaseMode,
@@ -61,7 +62,7 @@ fn single_series(summary: SeriesSummary) -> WindowSummary {
 }
 
 #[test]
-fn a_partial_value_is_a_bound_and_partial_silence_is_unknown() {
+fn an_incomplete_report_gives_a_bound_or_an_unknown_result_if_it_has_no_samples() {
     let (seven, three, empty) =
         (summary_with_value(Some(7)), summary_with_value(Some(3)), summary_with_value(None));
     let (whole, airflow, other) =
@@ -99,7 +100,7 @@ fn a_counter_that_only_set_its_baseline_is_neither_silent_nor_zero() {
 #[test]
 fn a_quantile_is_the_range_of_its_bucket() {
     let read = |counts: [u64; 3]| {
-        let buckets = Buckets::of_explicit_bounds(&[1_000.0, 5_000.0], &counts).expect("the bounds rise");
+        let buckets = Buckets::from_explicit_bounds(&[1_000.0, 5_000.0], &counts).expect("the bounds rise");
         let summary =
             single_series(SeriesSummary::Distribution { count: 10, sum: number(1), samples: 1, buckets });
         assert!(summary.is_valid_under(Rules::Three) && !summary.is_valid_under(Rules::Two));
@@ -118,15 +119,15 @@ fn the_source_bitmap_encodes_exactly_the_given_sources() {
     let all: Vec<SourceId> = (0..1_000).map(|number| source(&format!("engine-{number}"))).collect();
     let named: BTreeSet<&SourceId> = all.iter().collect();
     let some: BTreeSet<SourceId> = all.iter().step_by(3).cloned().collect();
-    let marks = UnconfirmedSources::of(some.clone(), &named, Rules::Three);
-    assert_eq!(marks.resolved(&named), UnconfirmedSources::Of(some.clone()));
+    let marks = UnconfirmedSources::from_sources(some.clone(), &named, Rules::Three);
+    assert_eq!(marks.resolve_bitmap(&named), UnconfirmedSources::Of(some.clone()));
     assert_eq!(
-        marks.resolved(&all[1..].iter().collect()),
+        marks.resolve_bitmap(&all[1..].iter().collect()),
         UnconfirmedSources::Anybody,
         "the policies have changed"
     );
-    assert_eq!(UnconfirmedSources::of(some, &named, Rules::Two), UnconfirmedSources::Anybody);
-    let missed = MissedSamples::of(MissedSources { unheard: marks, ..MissedSources::default() });
+    assert_eq!(UnconfirmedSources::from_sources(some, &named, Rules::Two), UnconfirmedSources::Anybody);
+    let missed = MissedSamples::from_sources(MissedSources { unheard: marks, ..MissedSources::default() });
     assert!(missed.is_valid_under(Rules::Three) && !missed.is_valid_under(Rules::Two));
 }
 
@@ -135,8 +136,8 @@ fn uneven_telemetry_is_reported_but_only_a_contradiction_reduces_standing() {
     let (usual, empty, false_value) =
         (summary_with_value(Some(7)), summary_with_value(None), summary_with_value(Some(70)));
     let mut extra = usual.clone();
-    extra.series.insert(key("airflow", "queue", "b"), level(&[50]));
-    let omitted = WindowSummary { series: [(key("airflow", "other", "a"), level(&[1]))].into() };
+    extra.series.insert(key("airflow", "queue", "b"), gauge_summary(&[50]));
+    let omitted = WindowSummary { series: [(key("airflow", "other", "a"), gauge_summary(&[1]))].into() };
     let rows = [
         (&empty, &usual, false, Some(TelemetryDifference::Extra), "a source posts to one replica"),
         (
@@ -171,7 +172,7 @@ fn uneven_telemetry_is_reported_but_only_a_contradiction_reduces_standing() {
 
 #[test]
 fn a_series_that_only_one_replica_awaits_does_not_make_it_outlying() {
-    let (common, mut own) = (single_series(level(&[3])), single_series(level(&[3])));
+    let (common, mut own) = (single_series(gauge_summary(&[3])), single_series(gauge_summary(&[3])));
     own.series.insert(key("airflow", "queue", "b"), SeriesSummary::Awaited(PendingSeries::Level(number(50))));
     let reports = counted_reports(
         Rules::Three,
@@ -188,7 +189,7 @@ fn awaited_series_contribute_to_a_value_but_do_not_count_as_samples() {
     use IncreaseMode::{InWindow, Newest, Rate};
     use PendingSeries::{Increase, Level, OverdueLevel, Unseen};
     use SeriesAggregation::{Max, Min, Sum};
-    let (five, gauge) = (number(5), level(&[3]));
+    let (five, gauge) = (number(5), gauge_summary(&[3]));
     let counter = SeriesSummary::Increase { increase: number(3), samples: 1 };
     let rows = [
         (&gauge, Level(five), Statistic::Last, Sum, InWindow, "8"),

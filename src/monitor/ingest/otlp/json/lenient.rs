@@ -64,8 +64,8 @@ impl LenientNumber {
 
 #[expect(clippy::cast_possible_truncation, reason = "the value is whole and below 2^53 in size")]
 fn exact_integer(number: f64) -> Option<i64> {
-    const EXACT: f64 = 9_007_199_254_740_992.0;
-    (number.fract().abs() < f64::EPSILON && number.abs() < EXACT).then_some(number as i64)
+    const EXACT_INTEGER_LIMIT: f64 = 9_007_199_254_740_992.0;
+    (number.fract().abs() < f64::EPSILON && number.abs() < EXACT_INTEGER_LIMIT).then_some(number as i64)
 }
 
 impl<'de> Deserialize<'de> for LenientNumber {

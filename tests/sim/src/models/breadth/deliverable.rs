@@ -20,13 +20,13 @@ use quorate_types::{Protocol, ReplicaIndex, Signature, View};
 
 impl HotStuffSearch {
     /// Returns the messages that can be delivered in a global state.
-    pub(super) fn deliverable(&mut self, whole: &GlobalState) -> Rc<DeliverableMessages> {
+    pub(super) fn deliverable_messages(&mut self, whole: &GlobalState) -> Rc<DeliverableMessages> {
         let sent = whole.replicas.map(|seat| seat.sent);
         if let Some(received) = self.deliverable_cache.get(&(whole.view, whole.past, sent)) {
             return Rc::clone(received);
         }
         let past = self.pasts[whole.past as usize].clone();
-        let (newly_certified, broken) = self.certified(sent);
+        let (newly_certified, broken) = self.formable_certificates(sent);
         let mut certified = past.certified;
         certified.extend(newly_certified);
         let mut messages = Vec::new();
@@ -35,26 +35,26 @@ impl HotStuffSearch {
         // Certificates of the current view end it, so they are delivered only after it is closed.
         for qc in certified.range(..whole.view).map(|(_, qc)| qc) {
             let certificates = Certificates { high_qc: qc.clone(), high_tc: None };
-            messages.push((loudest, self.automaton.message(Message::Certificates(certificates))));
+            messages.push((loudest, self.automaton.intern_message(Message::Certificates(certificates))));
         }
         let mut timed_out = past.timed_out;
         timed_out.extend(self.timeout_certificates(whole.view, sent, &certified));
         messages.extend(past.proposals);
         for tc in timed_out.iter().filter(|tc| tc.view < whole.view) {
             let certificates = Certificates { high_qc: genesis.clone(), high_tc: Some(tc.clone()) };
-            messages.push((loudest, self.automaton.message(Message::Certificates(certificates))));
+            messages.push((loudest, self.automaton.intern_message(Message::Certificates(certificates))));
         }
-        for at in self.honest() {
+        for at in self.honest_indices() {
             let proposals = self.sent_sets[sent[usize::from(at)] as usize].proposals.values();
             messages.extend(proposals.map(|proposal| (at, *proposal)));
         }
         for proposal in self.byzantine_proposals(whole.view, &genesis, &certified, &timed_out) {
             let from = index_of(proposal.block.proposer());
-            messages.push((from, self.automaton.message(Message::Proposal(proposal))));
+            messages.push((from, self.automaton.intern_message(Message::Proposal(proposal))));
         }
         let next = u32::try_from(self.deliverable_ids.len()).expect("the number of entries fits in a u32");
         let number = *self.deliverable_ids.entry(messages.clone()).or_insert(next);
-        let committed = self.committed(&certified);
+        let committed = self.latest_committed_block(&certified);
         let received =
             Rc::new(DeliverableMessages { number, messages, certified, timed_out, committed, broken });
         self.deliverable_cache.insert((whole.view, whole.past, sent), Rc::clone(&received));
@@ -63,12 +63,12 @@ impl HotStuffSearch {
 
     /// Returns the certificates that honest and Byzantine votes can form, and a violation if a view has more
     /// than one.
-    fn certified(
+    fn formable_certificates(
         &self,
         sent: [u32; REPLICAS as usize],
     ) -> (BTreeMap<View, QuorumCertificate>, Option<String>) {
         let mut votes: BTreeMap<(View, BlockId), Vec<(ReplicaIndex, Signature)>> = BTreeMap::new();
-        for at in self.honest() {
+        for at in self.honest_indices() {
             for (view, (block, message)) in &self.sent_sets[sent[usize::from(at)] as usize].votes {
                 if let ViewStatement::Vote(vote) = self.automaton.statement(*message) {
                     votes.entry((*view, *block)).or_default().push((vote.voter, vote.signature));
@@ -107,7 +107,10 @@ impl HotStuffSearch {
 
     /// Returns the latest block with a certified child in the next view. Chained HotStuff also requires a
     /// grandchild in the view after that.
-    fn committed(&self, certified: &BTreeMap<View, QuorumCertificate>) -> Option<(View, BlockId)> {
+    fn latest_committed_block(
+        &self,
+        certified: &BTreeMap<View, QuorumCertificate>,
+    ) -> Option<(View, BlockId)> {
         let descendants = if self.bound.protocol == Protocol::ChainedHotStuff { 2 } else { 1 };
         certified.values().rev().find_map(|qc| {
             (0..descendants).try_fold((qc.view, qc.block), |(view, block), _| {
@@ -126,7 +129,7 @@ impl HotStuffSearch {
         certified: &BTreeMap<View, QuorumCertificate>,
     ) -> Vec<TimeoutCertificate> {
         let honest: Vec<SignedTimeoutView> = self
-            .honest()
+            .honest_indices()
             .into_iter()
             .filter_map(|at| self.sent_sets[sent[usize::from(at)] as usize].timeouts.get(&view))
             .filter_map(|message| match self.automaton.statement(*message) {

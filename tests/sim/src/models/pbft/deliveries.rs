@@ -56,7 +56,7 @@ pub(super) struct StatementTally<'a> {
 }
 
 impl<'a> StatementTally<'a> {
-    pub(super) fn of(whole: &'a [StatementSet], bound: &'a PbftBound) -> Self {
+    pub(super) fn from_statements(whole: &'a [StatementSet], bound: &'a PbftBound) -> Self {
         let (mut voters, mut claims, mut new_views) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
         for (at, signed) in (0..).zip(whole) {
             let mut count = |vote| voters.entry(vote).or_insert_with(|| bound.byzantine.clone()).push(at);
@@ -96,7 +96,7 @@ impl<'a> StatementTally<'a> {
             self.decided.iter().flat_map(|it| [PbftDelivery::Decision(*it), PbftDelivery::Block(it.block)]),
         );
         for view in (1..=*views).map(View::new) {
-            let choices = self.choices_of_claims(view);
+            let choices = self.view_change_combinations(view);
             let mut of_peers = choices.iter().filter(|claims| claims.iter().all(|claim| claim.sender != at));
             if leader(view) == at {
                 all.extend(of_peers.map(|claims| PbftDelivery::ViewChanges(view, claims.clone())));
@@ -131,7 +131,7 @@ impl<'a> StatementTally<'a> {
 
     /// Returns every combination of view changes for a view from a quorum, or from one replica fewer than a
     /// quorum.
-    fn choices_of_claims(&self, view: View) -> Vec<Vec<ViewChangeClaim>> {
+    fn view_change_combinations(&self, view: View) -> Vec<Vec<ViewChangeClaim>> {
         let earlier = |ballots: &[PbftBallot]| -> Vec<Option<PbftBallot>> {
             ballots.iter().filter(|it| it.view < view).copied().map(Some).chain([None]).collect()
         };
@@ -196,7 +196,7 @@ impl DeliveryCache {
                 let from = (at + 1) % REPLICAS;
                 let hears = |message| ModelEvent::Receive {
                     from,
-                    message: automaton.message(Message::Pbft(message)),
+                    message: automaton.intern_message(Message::Pbft(message)),
                 };
                 let local = if let PbftDelivery::Local(event) = delivery { Some(*event) } else { None };
                 self.events.push(messages.into_iter().map(hears).chain(local).collect());

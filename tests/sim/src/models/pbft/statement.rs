@@ -35,7 +35,7 @@ pub(super) struct ViewChangeClaim {
 }
 
 impl ViewChangeClaim {
-    fn of(change: &ViewChange) -> Self {
+    fn from_view_change(change: &ViewChange) -> Self {
         let ballot =
             |qc: &QuorumCertificate| PbftBallot { view: qc.view, height: qc.height, block: qc.block };
         Self {
@@ -56,7 +56,7 @@ pub(super) enum PbftStatement {
 }
 
 impl PbftStatement {
-    pub(super) fn of(message: &Message) -> Option<Self> {
+    pub(super) fn from_message(message: &Message) -> Option<Self> {
         let Message::Pbft(message) = message else { return None };
         let ballot = |vote: &Vote| PbftBallot { view: vote.view, height: vote.height, block: vote.block };
         match message {
@@ -65,11 +65,12 @@ impl PbftStatement {
             }
             PbftMessage::Commit(commit) => Some(Self::Commit(ballot(commit))),
             PbftMessage::ViewChange(change) => {
-                Some(Self::ViewChange(change.view, ViewChangeClaim::of(change)))
+                Some(Self::ViewChange(change.view, ViewChangeClaim::from_view_change(change)))
             }
-            PbftMessage::NewView(begun) => {
-                Some(Self::NewView(begun.view, begun.changes.iter().map(ViewChangeClaim::of).collect()))
-            }
+            PbftMessage::NewView(begun) => Some(Self::NewView(
+                begun.view,
+                begun.changes.iter().map(ViewChangeClaim::from_view_change).collect(),
+            )),
             PbftMessage::Status(_)
             | PbftMessage::Wanted(_)
             | PbftMessage::Suspicion(_)
