@@ -205,7 +205,7 @@ fn print_timing(what: &str, times: usize, mut run: impl FnMut()) {
     println!("{what:<50} {p50_us:>9} us, p99 {p99_us} us");
 }
 
-/// A plant that produces no samples.
+/// A simulated system for a backtest that produces no samples.
 struct IdlePlant;
 
 impl BacktestPlant for IdlePlant {

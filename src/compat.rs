@@ -358,7 +358,7 @@ pub(crate) mod consensus {
             LinkInbox as Inbox, LinkSender, LinkStatus, LinksConfig, LinksError, LinksStatus,
             MAX_ENDING_BYTES, MAX_FRAME_BYTES, OUTGOING_BYTES, OUTGOING_FRAMES, PastEpochs as Past,
             PeerLinks as Links, ProbeError as AskError, ProcessId as Process, SILENCE, SendError,
-            SendPriority as Class, fetch_epoch_end_proof as fetch_epoch_end_proof,
+            SendPriority as Class, fetch_epoch_end_proof as ask_how_it_ended,
         };
     }
 }

@@ -39,7 +39,7 @@ const AIRFLOW: &str = include_str!("determinism/airflow.csv");
 struct ReplayPlant {
     columns: Vec<PlantSample>,
     rows: Vec<Vec<Option<f64>>>,
-    /// The index of the next row, counted across all repetitions.
+    /// The index of the next row to replay. It keeps counting when the recording starts again.
     next: usize,
     repetitions: usize,
 }
@@ -57,7 +57,7 @@ impl ReplayPlant {
         }
     }
 
-    /// Returns how much a counter increases in one repetition.
+    /// Returns how much the counter in this column increases during one pass through the recording.
     fn increase_per_repetition(&self, column: usize) -> f64 {
         self.rows.iter().filter_map(|row| row[column]).fold(0.0, f64::max)
     }
@@ -236,7 +236,7 @@ fn latency_genesis() -> Genesis {
 #[derive(Default)]
 struct BacktestLog {
     lines: Vec<String>,
-    /// The latest finding for each policy and symptom of the previous cycle.
+    /// The findings that were active in the previous control cycle, keyed by policy and symptom.
     active: BTreeMap<(String, &'static str), String>,
 }
 

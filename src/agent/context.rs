@@ -1,7 +1,7 @@
 //! State shared by an agent's tasks: the signing key, the replica client, the latest heads and the halt
 //! signal.
 //!
-//! Invariant: the [`AgentView`] is modified only by the follower, which polls for heads, and by the task that
+//! Invariant: the [`AgentView`] is modified only by the task that polls for heads, and by the task that
 //! fetches rosters (each shard's targets with their owners and agent keys).
 
 use std::{
@@ -49,11 +49,12 @@ const MAX_CONCURRENT_WRITES: usize = 16;
 /// Whether an agent serves one target or many.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AgentScope {
-    /// One target. Its state file also stores the head's high-water mark and any proof that the quorum signed
-    /// conflicting documents.
+    /// The agent serves one target. That target's state file also stores the newest accepted head (the
+    /// high-water mark), and any proof that the quorum signed conflicting documents.
     One,
-    /// Many targets. The heads' high-water marks and any proof that the quorum signed conflicting documents
-    /// have their own files, so that a new head costs one write instead of one for each of its 256 targets.
+    /// The agent serves many targets. Each shard's newest accepted head (its high-water mark) has its own
+    /// file, and so does any proof that the quorum signed conflicting documents. A new head therefore costs
+    /// one write, instead of one for each of the shard's 256 targets.
     Many,
 }
 
@@ -69,7 +70,8 @@ pub(crate) struct AgentView {
     /// A counter that is incremented whenever `target_shards` or a shard's roster (its targets' owners and
     /// agent keys) changes.
     pub(crate) revision: u64,
-    /// The cluster's `stale_after`, once it is known.
+    /// The cluster's `stale_after` setting (the time without a new head after which heads are stale), once
+    /// the agent has received it.
     pub(crate) stale_after: Option<Millis>,
 }
 
@@ -132,10 +134,10 @@ pub(crate) struct AgentContext {
     pub(crate) scope: AgentScope,
     pub(crate) key: SecretKey,
     pub(crate) replicas: AgentReplicaClient,
-    /// The `stale_after` from the agent's settings.
+    /// The agent's own setting for the time without a new head after which heads are stale.
     own_stale_after: Millis,
-    /// Whether `own_stale_after` is only a default. If so, the cluster's value replaces it even when it is
-    /// shorter.
+    /// Whether `own_stale_after` is a default that the operator did not set. If so, the agent uses the
+    /// cluster's `stale_after`, even if that is shorter than the default.
     pub(crate) is_stale_after_default: AtomicBool,
     pub(crate) clock_tolerance: Millis,
     pub(crate) envelopes_dir: Option<PathBuf>,
@@ -145,8 +147,8 @@ pub(crate) struct AgentContext {
     pub(crate) stopwatch: Stopwatch,
     pub(crate) view: watch::Sender<AgentView>,
     pub(crate) halt: watch::Sender<AgentHalt>,
-    /// The number of heads rejected as signs of an attack since this process started. Each target's next
-    /// receipt adds them to the number of rejected documents that it reports.
+    /// The number of heads that the agent has rejected since it started, counting only those that no honest
+    /// replica would send. Each target's next receipt includes them in its count of rejected documents.
     refused_heads: AtomicU64,
     event_sink: AgentEventSink,
     fault_counts: Mutex<ResponseFaultCounts>,
@@ -192,12 +194,14 @@ impl AgentContext {
         TrustConfig { roots: view.roots.clone(), target: target.clone(), shard, stale_after, clock_tolerance }
     }
 
-    /// Returns the `stale_after` that the agent's operator has set.
+    /// Returns the agent's own `stale_after` setting if its operator set it explicitly, or `None` if it is
+    /// only the default.
     pub(crate) fn explicit_stale_after(&self) -> Option<Millis> {
         (!self.is_stale_after_default.load(Relaxed)).then_some(self.own_stale_after)
     }
 
-    /// Returns the effective `stale_after` (rule AGENT-3).
+    /// Returns the time without a new head after which heads are stale, based on the agent's and the
+    /// cluster's `stale_after` settings (rule AGENT-3).
     pub(crate) fn stale_after(&self, view: &AgentView) -> Millis {
         stale_after(self.explicit_stale_after(), view.stale_after).unwrap_or(self.own_stale_after)
     }
@@ -214,8 +218,8 @@ impl AgentContext {
         self.event_sink.emit(target, event).await
     }
 
-    /// Emits events for the faulty replica responses in a round. Returns how many of them are signs of an
-    /// attack.
+    /// Emits events for the faulty responses in one round of requests to the replicas. Returns the number of
+    /// those responses that no honest replica would send.
     pub(crate) async fn emit_faults<T>(&self, round: &RequestRoundResult<T>) -> Result<u64, AgentError> {
         let mut attacks = 0;
         for (replica, ResponseFault { kind, why }) in &round.faults {

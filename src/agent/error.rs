@@ -25,7 +25,7 @@ pub enum AgentError {
     /// tolerates.
     #[error(
         "the quorum signed two different documents with the same sequence number; both are saved in {} \
-         as contradiction {contradiction}, and no further plans are applied",
+             under the contradiction ID {contradiction}, and no further plans are applied",
         folder.display()
     )]
     Equivocation {
@@ -34,7 +34,7 @@ pub enum AgentError {
         /// The directory where the two conflicting documents are saved.
         folder: PathBuf,
     },
-    /// The receiver of the agent's events was dropped.
+    /// The agent cannot emit events, because the receiving end of its event channel was dropped.
     #[error("the agent's event channel is closed")]
     Unheard,
 }

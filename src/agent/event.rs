@@ -22,7 +22,8 @@ pub enum AgentEvent {
         /// The number of replicas that must respond before the agent acts.
         needed: usize,
     },
-    /// An agent with many targets has started, or the number of targets that the heads list has changed.
+    /// An agent with many targets has started, or the number of targets listed in the cluster's heads has
+    /// changed.
     Serving {
         /// The number of targets that the agent serves.
         targets: usize,
@@ -55,9 +56,9 @@ pub enum AgentEvent {
         replica: String,
         /// The kind of fault.
         kind: ResponseFaultKind,
-        /// The number of occurrences since the agent started.
+        /// The number of times that this replica has had this kind of fault since the agent started.
         count: u64,
-        /// The details of this occurrence.
+        /// A description of the replica's latest faulty response.
         why: String,
     },
     /// A new epoch has started, and its root is a valid successor of the current root.
@@ -70,7 +71,8 @@ pub enum AgentEvent {
         /// The reason why the document was rejected.
         why: String,
     },
-    /// A plan is certified, fresh and within its limits.
+    /// The agent has verified that a plan is certified, is recent enough to apply, and stays within the
+    /// target's limits.
     Verified {
         /// The plan's sequence number.
         seq: CycleNumber,
@@ -163,7 +165,7 @@ pub enum AgentEvent {
     },
     /// The reason why the agent is idle has changed.
     Idle {
-        /// The new reason.
+        /// The reason why the agent is now idle.
         why: String,
     },
     /// The agent is stopping because two certified documents contradict each other.
@@ -204,7 +206,8 @@ impl fmt::Display for TargetEvent {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RollbackReason {
-    /// Heads are stale, and the plan's `on_stale` requires a rollback.
+    /// The agent has received no new head for too long, and the plan's `on_stale` setting requires a rollback
+    /// in that case.
     Stale,
     /// After the change, the target was in neither its previous state nor the requested one.
     LandedElsewhere,
@@ -223,7 +226,7 @@ impl fmt::Display for AgentEvent {
             Self::Serving { targets, others, unmatched } => {
                 write_serving_summary(f, *targets, *others, unmatched)
             }
-            Self::NotServed { error } => write!(f, "not served: {error}"),
+            Self::NotServed { error } => write!(f, "not served by this agent: {error}"),
             Self::Warning { message } => write!(f, "warning: {message}"),
             Self::Answers { answered, needed } => {
                 write!(f, "{answered} replicas are responding, {needed} are needed")
@@ -245,14 +248,14 @@ impl fmt::Display for AgentEvent {
             Self::Applied { seq, before, state } => {
                 write!(f, "applied plan {seq}: {before} -> {state}")
             }
-            Self::ReadBack { seq: _, state } => write!(f, "read back {state}"),
+            Self::ReadBack { seq: _, state } => write!(f, "read back {state} from the target"),
             Self::AlreadyThere { seq, state } => {
                 write!(f, "plan {seq} changes nothing: the target's state is already {state}")
             }
             Self::PlanRefused { seq, why } => write!(f, "refused plan {seq}: {}", describe_refusal(*why)),
             Self::TakenBack { seq, why, state } => {
                 let why = match why {
-                    RollbackReason::Stale => "heads are stale",
+                    RollbackReason::Stale => "the newest head from the replicas is stale",
                     RollbackReason::LandedElsewhere => "the target ended up in an unexpected state",
                 };
                 write!(f, "rolled back plan {seq} because {why}: the target's state is now {state}")
@@ -279,7 +282,7 @@ impl fmt::Display for AgentEvent {
             Self::Equivocation { contradiction, folder: directory } => write!(
                 f,
                 "stopping: the quorum signed two different documents with the same sequence number \
-                 (contradiction {contradiction}, saved in {})",
+                     (contradiction ID {contradiction}; both documents are saved in {})",
                 directory.display()
             ),
         }
@@ -310,7 +313,7 @@ const fn describe_refusal(why: Refusal) -> &'static str {
         Refusal::Expired => "it has expired",
         Refusal::Precondition => "the target is not in the state that the plan requires as its precondition",
         Refusal::TargetFailed => "the target could not be read or changed",
-        Refusal::Limits => "it violates its own limits",
+        Refusal::Limits => "its change is outside the limits that the plan itself states",
         Refusal::Contradiction => "the quorum signed two different documents with the same sequence number",
     }
 }

@@ -34,8 +34,8 @@ pub enum ResponseFaultKind {
     Foreign,
     /// The head is older than one received earlier. An honest replica that lags also causes this.
     OldHead,
-    /// The head is not from the latest known epoch. An honest replica that is behind or ahead also causes
-    /// this.
+    /// The head is not from the latest epoch that the agent has seen. This can also happen with an honest
+    /// replica that is in an earlier or a later epoch than the agent.
     OtherEpoch,
     /// The replica does not have the plan that the head references. An honest replica that lags also causes
     /// this.
@@ -52,8 +52,8 @@ impl ResponseFaultKind {
         }
     }
 
-    /// Returns whether an honest replica can never cause this fault, even if it lags or is overloaded. Such
-    /// faults are counted in receipts.
+    /// Returns true if only a malicious replica can cause this fault, and false if a lagging or overloaded
+    /// honest replica can too. The agent's receipts count the faults of the first kind.
     #[must_use]
     pub const fn is_sign_of_attack(self) -> bool {
         match self {

@@ -71,19 +71,20 @@ pub trait TargetProvider {
         self.actuator(target)
     }
 
-    /// Returns false if the target is definitely not selected. Has no side effects.
+    /// Returns false if the agent's settings definitely exclude this target, and true if they might select
+    /// it. Has no side effects.
     fn covers(&self, target: &TargetId, labels: &BTreeMap<String, String>) -> bool {
         let _ = (target, labels);
         true
     }
 
-    /// Returns the owners whose targets may be served. If this is `None`, the agent pins the owners of the
-    /// first targets that it serves.
+    /// Returns the owners whose targets the agent is allowed to serve. If this is `None`, the agent saves the
+    /// owners of the first targets that it serves, and later serves only those owners.
     fn owners(&self) -> Option<BTreeSet<String>> {
         None
     }
 
-    /// Returns the patterns that have not matched any target yet.
+    /// Returns the configured target name patterns that have not matched any target yet.
     fn unmatched(&self) -> Vec<String>;
 }
 
@@ -125,8 +126,8 @@ impl FleetAgent {
         Ok(Self { follower: HeadFollower::new(common, directory, HeadSubscription::All, marks) })
     }
 
-    /// Treats the configured `stale_after` as a default, so that the cluster's value replaces it even when it
-    /// is shorter.
+    /// Makes the agent use the cluster's `stale_after` (the time without a new head after which heads are
+    /// stale), even if it is shorter than the agent's own setting.
     pub fn use_cluster_stale_after(&mut self) {
         self.follower.context().is_stale_after_default.store(true, Relaxed);
     }

@@ -26,9 +26,9 @@ use quorate_execute::agent::{
 };
 use quorate_types::{Envelope, HeadNumber, Shard, TargetId};
 
-/// The granularity of head requests: the number of shards requested is rounded up to a multiple of this (32
-/// shards hold 8,192 targets). The response size limit then depends on certified heads, and a single replica
-/// cannot raise it.
+/// The number of shards in a request for heads is rounded up to a multiple of this value (32 shards hold
+/// 8,192 targets). The agent derives that number, and from it the response size limit, from certified heads,
+/// so a single replica cannot raise the limit.
 const SHARDS_STEP: usize = 32;
 
 /// The shards whose heads the agent polls for.
@@ -36,9 +36,9 @@ const SHARDS_STEP: usize = 32;
 pub(crate) enum HeadSubscription {
     /// The shard of one target.
     Target { target: TargetId, shard: Shard, is_guess: bool },
-    /// All shards, until a head lists this target.
+    /// The agent polls all shards, until it finds the shard whose head lists this target.
     Search(TargetId),
-    /// All shards, because a new target may appear in any of them.
+    /// The agent polls all shards, because a new target may appear in any of them.
     All,
 }
 
@@ -50,12 +50,13 @@ pub(crate) struct HeadFollower {
     pending_requests: PendingHeadRequests,
     /// The number of replicas that responded in the last round.
     answered: Option<usize>,
-    /// The earliest start of the next round, if the last one returned nothing new.
+    /// The earliest time at which the agent polls for heads again. Set only if the last poll returned nothing
+    /// new.
     next_round_at: Option<Instant>,
 }
 
-/// What the heads rejected in one polling round indicate, such as a newer epoch or conflicting certified
-/// heads.
+/// Conclusions drawn from the heads that were rejected in one polling round, for example that a newer epoch
+/// exists or that two certified heads conflict.
 #[derive(Default)]
 struct RejectedHeadSignals {
     contradiction: Option<Box<Equivocation>>,
@@ -66,7 +67,8 @@ struct RejectedHeadSignals {
 type CertifiedHeads = Vec<Certified<Head>>;
 
 impl HeadFollower {
-    /// Creates the task that polls for heads. It starts from the high-water marks that earlier runs saved.
+    /// Creates the task that polls for heads. It resumes from the newest head of each shard that earlier runs
+    /// of the agent saved.
     pub(crate) fn new(
         context: Arc<AgentContext>,
         state_dir: AgentStateDir,
@@ -103,7 +105,7 @@ impl HeadFollower {
         }
     }
 
-    /// Runs one polling round and wakes the workers.
+    /// Polls the replicas for heads once, then wakes the worker task of each target.
     pub(crate) async fn run_round(&mut self) -> Result<(), AgentError> {
         if let Some(until) = self.next_round_at {
             tokio::time::sleep_until(until).await;
@@ -271,8 +273,8 @@ impl HeadFollower {
     }
 }
 
-/// Records the shard of each target in the head. Call it before the head replaces the shard's previous head.
-/// Returns whether the shard's set of targets changed.
+/// Records in `view` which shard each target listed in `head` belongs to. Returns whether that shard's set of
+/// targets changed. Call this function before `head` replaces the shard's previous head in `view`.
 fn update_target_shards(view: &mut AgentView, head: &Head, scope: AgentScope) -> bool {
     fn listed_targets(head: &Head) -> impl Iterator<Item = &TargetId> {
         head.targets.iter().map(|entry| &entry.target)
@@ -303,9 +305,9 @@ fn update_target_shards(view: &mut AgentView, head: &Head, scope: AgentScope) ->
 /// Validates the heads in one replica's response.
 struct HeadResponseValidator<'a> {
     view: &'a AgentView,
-    /// The request of the current round.
+    /// The request for heads that the agent uses in the current polling round.
     current_request: &'a HeadPollRequest,
-    /// The request that the response belongs to, which may be from an earlier round.
+    /// The request for heads that this response answers. It may have been sent in an earlier polling round.
     original_request: &'a HeadPollRequest,
     signals: &'a mut RejectedHeadSignals,
 }
@@ -327,7 +329,7 @@ impl HeadResponseValidator<'_> {
             _ => {
                 return HeadAdmission::Refused(ResponseFault::new(
                     ResponseFaultKind::Malformed,
-                    "more than one head for one shard",
+                    "the response contains more than one head for one shard",
                 ));
             }
         };

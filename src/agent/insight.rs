@@ -181,8 +181,8 @@ fn error_if_down(dependency: &DependencyStatus) -> Option<String> {
         .then(|| dependency.trouble.clone().unwrap_or_default())
 }
 
-/// Merges a target's circuit breaker status into the status of its engine. The engine gets the best state
-/// among the targets that the agent has tried to access.
+/// Merges a target's circuit breaker status into the status of its engine. The engine counts as up if any of
+/// its targets is up. Targets that the agent has not tried to access are ignored.
 fn merge_into_engine(engine: &mut DependencyStatus, target: &DependencyStatus) {
     let (attempts, failures) = (engine.attempts + target.attempts, engine.failures + target.failures);
     if engine.state != DependencyState::Up && target.state != DependencyState::Untried {

@@ -66,8 +66,9 @@ pub struct AgentReplicaClient {
     peers: Vec<ReplicaEndpoint>,
     plans: DocumentRequestQueue,
     receipts: DocumentRequestQueue,
-    /// The same replicas with separate circuit breakers, for fetching target owners and agent keys and for
-    /// sending state reports. Failures of those requests must not delay heads, plans or receipts.
+    /// A second set of endpoints for the replicas, with their own circuit breakers. It is used to fetch
+    /// target owners and agent keys and to send state reports, so that failures of those requests do not
+    /// delay heads, plans or receipts.
     background_peers: Vec<ReplicaEndpoint>,
     needed: AtomicUsize,
 }
@@ -136,9 +137,10 @@ pub(crate) struct RequestRoundResult<T> {
 pub(crate) enum HeadAdmission<T> {
     /// The head is valid and new.
     Admitted(T),
-    /// The head was new when it was requested, but other replicas delivered it first.
+    /// The head was new when it was requested, but the agent has since received it from other replicas.
     NoNews,
-    /// The head is not newer than the number in the request. The replica still counts as having responded.
+    /// The head is no newer than the one that the agent already had when it sent the request. The replica
+    /// still counts as having responded.
     Old(ResponseFault),
     /// The head is invalid. The replica does not count as having responded.
     Refused(ResponseFault),
@@ -148,14 +150,15 @@ pub(crate) enum HeadAdmission<T> {
 #[derive(Debug)]
 pub(crate) struct HeadPollRequest {
     pub(crate) shards: RequestedShards,
-    /// The latest known head number of each shard. Only a higher number is new.
+    /// The number of the latest head that the agent has for each shard. The request asks for heads with
+    /// higher numbers.
     pub(crate) after: BTreeMap<Shard, HeadNumber>,
     /// The maximum time that a replica may wait for a new head.
     pub(crate) wait_seconds: u64,
 }
 
-/// The shards to request, and the requester's identity. Replicas use the identity to detect that an agent has
-/// stopped polling.
+/// The shards whose heads are requested, and the identity of the requesting agent. Replicas use the identity
+/// to detect that an agent has stopped polling.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RequestedShards {
     Of { target: TargetId, shard: Shard },
@@ -204,9 +207,9 @@ impl HeadPollRequest {
     }
 }
 
-/// The head requests in flight, at most one per replica. A request stays open across rounds until its
-/// response arrives. A slow replica therefore costs one connection, and its response is counted even if
-/// enough others responded first.
+/// The long-poll requests for heads that are in flight, at most one per replica. A request stays open across
+/// polling rounds until its response arrives. A slow replica therefore uses only one connection, and its
+/// response still counts if it arrives after those of the others.
 #[derive(Debug, Default)]
 pub(crate) struct PendingHeadRequests {
     shards: Option<RequestedShards>,
@@ -352,9 +355,9 @@ impl AgentReplicaClient {
         None
     }
 
-    /// Long-polls the replicas for heads. Returns once f + 1 replicas have responded, or once every replica
-    /// that is not in backoff has. `admit` validates the heads in a response against the request that it
-    /// belongs to.
+    /// Long-polls the replicas for heads. Returns as soon as f + 1 replicas have responded, or all replicas
+    /// that are not in backoff have responded. `admit` validates the heads of each response against the
+    /// request that the response answers.
     pub(crate) async fn poll_heads<T>(
         &self,
         questions: &mut PendingHeadRequests,
@@ -404,7 +407,8 @@ impl AgentReplicaClient {
         round
     }
 
-    /// Sends the request, unless an earlier one is still in flight or the replica is in backoff.
+    /// Sends a request for heads to one replica, unless an earlier request to it is still in flight or it is
+    /// in backoff.
     fn send_head_request(
         &self,
         questions: &mut PendingHeadRequests,
@@ -538,8 +542,8 @@ impl AgentReplicaClient {
 
 /// The time allowed for a response, in addition to the requested long-poll wait.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The long-poll wait for a plan. It is short because a replica that certified the head has the plan, or soon
-/// will.
+/// How long a replica may hold a long-poll request for a plan, in seconds. It is short because a replica that
+/// certified the head that references the plan already has that plan, or soon will.
 const PLAN_WAIT_SECONDS: u64 = 1;
 
 /// A replica's address and the result of a request to it.

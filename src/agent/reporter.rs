@@ -19,10 +19,11 @@ use quorate_documents::state_report::{
 use quorate_runtime::clock::wall_clock;
 use quorate_types::TargetId;
 
-/// The delay before all observations are resent after too few replicas accepted a report.
+/// The delay before the agent resends all observed target states, after too few replicas accepted a state
+/// report.
 const RETRY_AFTER: Duration = Duration::from_secs(3);
 
-/// The latest observation of each target that the agent is able to act on.
+/// The latest observed state of each target that the agent is able to act on.
 #[derive(Debug, Default)]
 pub(crate) struct Observations {
     newest: Mutex<LatestObservations>,
@@ -48,7 +49,8 @@ impl Observations {
         }
     }
 
-    /// Stops reporting a target, so that the agent no longer counts as alive for it.
+    /// Stops reporting a target's state, so that the replicas no longer consider this agent to be serving the
+    /// target.
     pub(crate) fn forget(&self, target: &TargetId) {
         self.lock().all.remove(target);
     }
@@ -86,8 +88,9 @@ pub(crate) async fn report_states(common: &AgentContext) -> ! {
     }
 }
 
-/// Sends the latest observations of these targets. Returns the distinct lists of targets that replicas
-/// reported as new, or `None` if too few replicas accepted the report.
+/// Sends the latest observed states of these targets to the replicas. Each replica responds with the targets
+/// whose state is new to it. Returns those lists without duplicates, or `None` if too few replicas accepted
+/// the report.
 async fn send_observations(common: &AgentContext, targets: &[TargetId]) -> Option<BTreeSet<Vec<TargetId>>> {
     let cluster = common.view.borrow().roots.newest().committee().cluster();
     let newest = |target: &TargetId| Some((target.clone(), *common.observations.lock().all.get(target)?));

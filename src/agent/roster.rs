@@ -27,8 +27,8 @@ pub(crate) struct ShardRoster {
     pub(crate) digest: Option<Digest>,
     /// Whether the replicas are too old to serve rosters (the owners and agent keys of targets).
     pub(crate) is_unsupported: bool,
-    /// Whether this copy of the shard's roster (its targets' owners and agent keys) was fetched after the
-    /// head's targets last changed. Used only for heads without a roster digest.
+    /// Whether this list of owners and agent keys was fetched after the last change to the targets in the
+    /// shard's head. Used only if the head contains no digest of that list.
     pub(crate) is_current: bool,
 }
 
@@ -96,8 +96,8 @@ struct RosterTask<'a> {
 }
 
 impl RosterTask<'_> {
-    /// Returns the shards whose roster (the targets' owners and agent keys) needs fetching. Each comes with
-    /// the roster digest and the targets that its head lists.
+    /// Returns the shards whose list of target owners and agent keys must be fetched. For each shard, also
+    /// returns that list's digest and the shard's targets, both taken from the shard's head.
     fn shards_to_fetch(&self, view: &AgentView) -> Vec<(Shard, Option<Digest>, Vec<TargetId>)> {
         let heads = || {
             view.shards
@@ -177,16 +177,17 @@ impl RosterTask<'_> {
                 && view.shards.values().any(|known| known.roster.is_unsupported)
             {
                 warnings.push(
-                    "the replicas are too old to confirm target owners and agent keys, so targets are \
-                     served by name alone; upgrade the replicas"
+                    "the replicas are too old to confirm target owners and agent keys, so the agent \
+                         selects its targets by name without checking their owners or keys; upgrade the \
+                         replicas"
                         .to_owned(),
                 );
             }
         }
         if self.is_downgraded {
             warnings.push(
-                "the replicas no longer confirm target owners and agent keys, so new targets are not \
-                 served; upgrade the replicas"
+                "the replicas no longer confirm target owners and agent keys, so the agent does not \
+                     take on new targets; upgrade the replicas"
                     .to_owned(),
             );
         }

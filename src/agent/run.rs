@@ -105,8 +105,8 @@ impl<A: Actuator + 'static> Agent<A> {
         self.follower.treat_shard_as_guess();
     }
 
-    /// Treats the configured `stale_after` as a default, so that the cluster's value replaces it even when it
-    /// is shorter.
+    /// Makes the agent use the cluster's `stale_after` (the time without a new head after which heads are
+    /// stale), even if it is shorter than the agent's own setting.
     pub fn use_cluster_stale_after(&mut self) {
         self.follower.context().is_stale_after_default.store(true, Relaxed);
     }

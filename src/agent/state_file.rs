@@ -27,8 +27,8 @@ use quorate_runtime::durable::replace_file;
 use quorate_types::{Digest, Envelope, Shard, TargetId, from_strict_json};
 
 const STATE: &str = "state";
-/// The file with the chain of roots, from the first pinned root to the latest. It exists only once there is
-/// more than one.
+/// The name of the file that stores the chain of roots, from the first pinned root to the latest. The file
+/// exists only once the chain has more than one root.
 const ROOTS: &str = "roots.json";
 const TARGETS: &str = "targets";
 const HEADS: &str = "heads";
@@ -197,7 +197,7 @@ impl AgentStateDir {
         Ok(())
     }
 
-    /// Reads the high-water mark of each shard.
+    /// Reads each shard's high-water mark, which identifies the newest head that the agent has accepted.
     pub(crate) fn read_head_marks(&self) -> Result<Vec<HeadHighWaterMark>, StateFileError> {
         let failed = |source| self.paths.dir_error(source);
         let mut marks: Vec<HeadHighWaterMark> = Vec::new();
@@ -227,7 +227,7 @@ impl AgentStateDir {
     }
 
     /// Deletes the saved proof that the quorum signed conflicting documents, so that the agent can run again.
-    /// All high-water marks are kept.
+    /// The record of each shard's newest accepted head is kept.
     ///
     /// # Errors
     /// Returns [`StateFileError::Folder`] if the file cannot be removed.
@@ -365,7 +365,7 @@ fn load_roots(directory: &Path, pinned: &VerifiedRoot) -> Result<Roots, StateFil
         roots.push(pinned.clone());
         return Ok(roots);
     }
-    Err(refused("the pinned root is not among the roots in this file".to_owned()))
+    Err(refused("the pinned root (--root or `root_file`) is not among the roots in this file".to_owned()))
 }
 
 fn verify_checksum(bytes: &[u8]) -> Option<&[u8]> {

@@ -41,8 +41,9 @@ use quorate_runtime::{
 };
 use quorate_types::{CycleNumber, Digest, Millis, Shard, TargetId, UnixMillis};
 
-/// The maximum number of steps per round. A decision needs at most one plan fetch and one read before it is
-/// final, and one more change may follow.
+/// The maximum number of steps (such as fetching a plan, or reading or changing the target) that a worker
+/// performs per polling round. One decision needs at most one plan fetch and one read, and one more change
+/// may follow it.
 const STEPS_PER_ROUND: usize = 6;
 /// The backoff for retrying a target that could not be read. A `Retry-After` delay from the engine is honored
 /// for up to one minute.
@@ -67,8 +68,9 @@ pub(crate) struct TargetWorker<A> {
     freshness: Freshness,
     actuator: A,
     engine: EngineLimiter,
-    /// The engine permit. It is held from the first read to the last, so that the worker never queues between
-    /// comparing and setting the state.
+    /// The permit to send requests to the target's engine. It is held from the first read of the target to
+    /// the last, so that the worker never waits for a permit between checking the target's state and changing
+    /// it.
     permit: Option<EnginePermit>,
     /// The circuit breaker for reads of this target.
     breaker: SharedCircuitBreaker,
@@ -78,12 +80,13 @@ pub(crate) struct TargetWorker<A> {
     should_exit: bool,
     /// The time when the next periodic read of the target's state is due. `None` means immediately.
     next_routine_read: Option<Instant>,
-    /// The time when the latest receipt was created. A target list read before then is out of date.
+    /// The time when the latest receipt for this target was created. A listing of the engine's targets that
+    /// was read earlier may show an outdated state.
     changed_at: UnixMillis,
-    /// The number of rejected heads that this worker has already added to its target's count of rejected
-    /// documents.
+    /// The agent's total count of rejected heads at the time when this worker last added them to its own
+    /// target's count of rejected documents.
     refused_heads: u64,
-    /// The time at which to retry, without waiting for the next round of polling for heads.
+    /// The time at which the worker retries a failed operation, without waiting for the next poll for heads.
     retry_at: Option<Instant>,
     fetch_backoff: Backoff,
     receipt_backoff: Backoff,
@@ -186,8 +189,8 @@ impl<A: Actuator> TargetWorker<A> {
         self.context.save(&self.trust.target, &self.state).await
     }
 
-    /// Copies the agent's latest accepted roots and head into the worker. Returns whether the head's
-    /// high-water mark advanced.
+    /// Copies the agent's latest accepted roots and head into this target's worker. Returns whether that head
+    /// is newer than the one that the worker had.
     async fn catch_up(&mut self) -> Result<bool, AgentError> {
         let (roots, shard) = {
             let view = self.rounds.borrow();
@@ -303,7 +306,7 @@ impl<A: Actuator> TargetWorker<A> {
         Ok(())
     }
 
-    /// Drops the target's last observation, and cancels its next periodic read.
+    /// Discards the target's last observed state, and cancels the next periodic read of that state.
     fn stop_observing(&mut self) {
         self.context.observations.forget(&self.trust.target);
         self.next_routine_read = None;
@@ -346,7 +349,8 @@ impl<A: Actuator> TargetWorker<A> {
         .await
     }
 
-    /// Runs `work`, but cancels it if the agent shuts down or the inputs to the current decision change.
+    /// Runs `work`, but cancels it and returns `None` if the agent shuts down, the target's entry in the head
+    /// changes, or heads become stale or fresh.
     async fn unless_interrupted<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let premises = |view: &AgentView| {
             view.shard_of(&self.trust.target)

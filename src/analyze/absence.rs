@@ -1,5 +1,6 @@
 //! The absence detector: reports a series that used to have samples and has gone silent (rules ANA-A1 to
-//! ANA-A5). The reading itself tracks the length of the silence and computes the allowed length.
+//! ANA-A5). The series' reading for the window provides both the actual and the allowed duration of the
+//! silence.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -11,8 +12,8 @@ use quorate_types::Quantity;
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct AbsenceDetector {
     after_milli_intervals: u32,
-    /// The active absence symptom, if any. A window for which it is unknown whether the series had samples
-    /// does not end it (ANA-W5).
+    /// The ongoing symptom that the series has no samples, if any. It stays active through a window in which
+    /// it is unknown whether the series had samples (ANA-W5).
     active: Option<DetectedSymptom>,
 }
 
@@ -46,9 +47,8 @@ impl AbsenceDetector {
         self.active
     }
 
-    /// Returns whether the detector's result is conclusive. It is not while an earlier absence must be
-    /// observed again after a window with uncertain data (ANA-A5). During that time, the lack of a finding
-    /// does not mean that the series has recovered.
+    /// Returns whether the lack of a finding proves that the series is not silent. Returns false after a
+    /// window with uncertain data, until an absence that was already active has been observed again (ANA-A5).
     pub(crate) fn is_decided(&self, moment: WindowContext, reading: IndicatorReading) -> bool {
         let is_pending = self.active.is_some() && matches!(reading, IndicatorReading::NoSamples { .. });
         !(is_pending

@@ -18,8 +18,8 @@ pub(crate) struct ActiveSymptom {
 }
 
 impl ActiveSymptom {
-    /// Extends the symptom in `before`, or starts one in the current window. `measured` is the event time up
-    /// to which the symptom has been measured.
+    /// Continues the symptom `before`, or starts a new symptom in the current window if there is none.
+    /// `measured` is the time of the newest measurement that shows the symptom, in event time.
     pub(crate) fn start_or_extend(
         before: Option<Self>,
         moment: WindowContext,

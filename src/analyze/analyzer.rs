@@ -39,9 +39,9 @@ pub struct Analyzer {
     budgets: FindingBudgets,
 }
 
-/// Encodes the rules version first, as a genesis does. Version 1 is omitted, and later versions follow a
-/// prefix of zero bytes. The prefix cannot be mistaken for the next field, the window length, which is never
-/// zero.
+/// Encodes the analyzer with its rules version first, in the same way as a genesis. Version 1 is omitted, and
+/// a later version is written after a prefix of zero bytes. A decoder can tell the two cases apart, because
+/// the next field is the window length, which is never zero.
 impl BorshSerialize for Analyzer {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         (self.rules, self.window, &self.policies).serialize(writer)?;
@@ -63,19 +63,21 @@ impl BorshDeserialize for Analyzer {
 struct PolicyAnalyzer {
     policy: String,
     detector: ConditionDetector,
-    /// The number of readings that the detector uses in addition to the policy's own.
+    /// The number of series readings that the detector needs besides the reading of the policy's main series.
     extra_readings: u8,
     events: EventMemory,
-    /// Tracks how long the policy has had no usable readings. Set only for a policy with a fallback.
+    /// Tracks how long the policy has had no usable readings. Set only if the policy defines a fallback
+    /// action for that case.
     blindness: Option<BlindnessTimer>,
 }
 
-/// The finding that is remembered for a policy whose indicator counts events (ANA-W6).
+/// The newest finding of a policy whose series counts events, kept because past events still matter after
+/// they stop (ANA-W6).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 enum EventMemory {
-    /// The indicator does not count events, so only its current value matters.
+    /// The policy's series does not count events, so no past finding is kept.
     NotCounted,
-    /// The indicator counts events.
+    /// The policy's series counts events, so its newest finding is kept.
     Counted {
         /// The newest finding that came from new events.
         newest: Option<Finding>,
@@ -232,9 +234,12 @@ impl Analyzer {
             .collect()
     }
 
-    /// Returns the policy indexes in evaluation order, with expressions last (ANA-X1). Each index comes with
-    /// the range of the policy's extra readings. A window stores these after the main readings of all
-    /// policies, in policy order.
+    /// Returns the indexes of the policies in evaluation order, in which policies with an expression
+    /// condition come last (ANA-X1).
+    ///
+    /// Each index comes with the position of that policy's additional readings in a window's list of
+    /// readings. That list holds each policy's main reading first, followed by the additional readings in
+    /// policy order.
     fn evaluation_order(&self) -> Vec<(usize, Range<usize>)> {
         let mut end = self.policies.len();
         let mut turns: Vec<(usize, Range<usize>)> = Vec::with_capacity(end);
@@ -249,7 +254,7 @@ impl Analyzer {
 
     /// Skips a run of windows that no replica reported, ending with `last`, at agreed time `now`. Returns the
     /// finding for the gap.
-    #[must_use = "the returned finding reports the gap"]
+    #[must_use = "the returned finding reports the skipped windows"]
     pub fn pass_gap(&mut self, last: WindowIndex, now: UnixMillis) -> Finding {
         // ANA-W5.
         for watch in &mut self.policies {
@@ -364,8 +369,8 @@ impl PolicyAnalyzer {
         remembers_its_own && self.detector.is_valid()
     }
 
-    /// Processes a confirmed window. Returns the detector's finding, or a `Blind` finding if the policy has
-    /// had no usable readings for too long (ANA-F2).
+    /// Processes a window that enough replicas reported. Returns the detector's finding, or a `Blind` finding
+    /// if the policy has had no usable readings for too long (ANA-F2).
     fn observe(
         &mut self,
         moment: WindowContext,
@@ -402,7 +407,7 @@ impl PolicyAnalyzer {
         })
     }
 
-    /// Runs the detector on a confirmed window and updates its state.
+    /// Runs the detector on a window that enough replicas reported, and updates the detector's state.
     fn run_detector(
         &mut self,
         moment: WindowContext,
@@ -431,7 +436,8 @@ impl PolicyAnalyzer {
         finding
     }
 
-    /// Runs the detector on an unconfirmed window without learning from it (ANA-W3).
+    /// Runs the detector on a window that too few replicas reported, without updating what the detector has
+    /// learned (ANA-W3).
     fn observe_unconfirmed(
         &mut self,
         moment: WindowContext,
@@ -483,7 +489,7 @@ impl ConditionDetector {
     }
 
     /// Returns whether a series that the detector depends on had samples before but has none now (ANA-F1).
-    /// `further` is the number of extra readings.
+    /// `further` is the number of series that the detector reads besides the policy's main series.
     fn lacks_samples(&self, sight: DetectorInput<'_>, further: usize) -> bool {
         let is_missing =
             |index: usize| matches!(sight.reading(index), IndicatorReading::NoSamples { since: Some(_), .. });
@@ -500,8 +506,8 @@ impl ConditionDetector {
         }
     }
 
-    /// Returns whether the detector's result, including the lack of a finding, is conclusive about its
-    /// condition (ANA-X1).
+    /// Returns whether the detector could determine if its condition holds in this window. If not, the lack
+    /// of a finding does not mean that the symptom is absent (ANA-X1).
     fn is_decided(&self, moment: WindowContext, sight: DetectorInput<'_>) -> bool {
         let value = sight.own.value().filter(|_| moment.rules.symptoms_follow_the_whole_interval());
         match self {
@@ -526,8 +532,8 @@ impl ConditionDetector {
         }
     }
 
-    /// Returns whether the state could have resulted from real windows. Checks only the properties that other
-    /// code relies on.
+    /// Returns whether the detector's state is plausible, meaning that processing real windows could have
+    /// produced it. Checks only the properties that other code relies on.
     fn is_valid(&self) -> bool {
         match self {
             Self::Detection(detection) => detection.is_valid(),

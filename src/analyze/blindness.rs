@@ -18,8 +18,9 @@ impl BlindnessTimer {
         Self { after, active: None }
     }
 
-    /// Records whether the policy lacks usable readings in this window. Once that has lasted for the timer's
-    /// `after` duration, returns the time at which it began and `after` in seconds.
+    /// Records whether the policy lacks usable readings in this window. Returns `None` until it has lacked
+    /// them for the configured duration `after`. From then on, returns the time since which it has lacked
+    /// them, and `after` in seconds.
     pub(crate) fn observe(
         &mut self,
         moment: WindowContext,

@@ -12,10 +12,10 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, UnixMillis};
 
-/// The maximum number of findings of one kind that may start within [`BUDGET_PERIOD`]. Operators can follow
-/// about one finding every five minutes, and a detector that reports more has a wrong idea of what is normal.
+/// The maximum number of new findings of one kind within [`BUDGET_PERIOD`]. Operators can follow about one
+/// finding every five minutes, and a detector that reports more has learned a wrong baseline.
 pub(crate) const MAX_FINDINGS_PER_PERIOD: usize = 12;
-/// The period over which findings count against a budget.
+/// The sliding period over which the number of new findings is limited.
 const BUDGET_PERIOD: Millis = Millis::from_secs(60 * 60);
 
 /// The start times of the findings in the last hour, by kind.
@@ -23,7 +23,8 @@ const BUDGET_PERIOD: Millis = Millis::from_secs(60 * 60);
 pub(crate) struct FindingBudget(BTreeMap<Symptom, Vec<UnixMillis>>);
 
 impl FindingBudget {
-    /// Counts a new finding of this kind and returns true, or returns false if the budget is exhausted.
+    /// Counts a new finding of this kind and returns true. Returns false instead if the hourly limit for such
+    /// findings has been reached.
     pub(crate) fn try_spend(&mut self, kind: Symptom, now: UnixMillis) -> bool {
         let begun = self.0.entry(kind).or_default();
         begun.retain(|at| now.since(*at) < BUDGET_PERIOD);
@@ -39,11 +40,12 @@ impl FindingBudget {
     }
 }
 
-/// The finding budgets of all policies.
+/// The hourly limits on new findings, and their usage, for all policies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FindingBudgets {
-    /// The budget key of each policy: the instance name for a template instance, otherwise the name of the
-    /// source that the policy reads. Policies that name no source share the key `None`.
+    /// For each policy, the key that selects which hourly limit on findings it counts against. A policy
+    /// generated from a template uses its own name. Any other policy uses the name of the source that it
+    /// reads, or `None` if it names no source.
     keys: Vec<Option<String>>,
     spent: BTreeMap<Option<String>, FindingBudget>,
 }
@@ -53,7 +55,7 @@ impl FindingBudgets {
         Self { keys: budget_keys(rules, policies), spent: BTreeMap::new() }
     }
 
-    /// Returns the budget of the policy with this index.
+    /// Returns the hourly finding budget that applies to the policy with this index.
     pub(crate) fn for_policy(&mut self, policy: usize) -> &mut FindingBudget {
         let payer = self.keys.get(policy).cloned().flatten();
         self.spent.entry(payer).or_default()

@@ -20,8 +20,8 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, Quantity, UnixMillis};
 
-/// The longest interval between metric exports that the control loop expects by default. If nine windows are
-/// longer than this, their length is the limit instead.
+/// The longest expected interval between two metric exports of an engine. The capacity model uses this value
+/// or the duration of nine windows, whichever is longer.
 const MAX_EXPORT_INTERVAL: Millis = Millis::from_secs(90);
 /// The fixed-point scale. Calculations use millionths, so that the product of two values of up to 10^12 fits
 /// in 128 bits.
@@ -33,19 +33,19 @@ const MAX_VALUE: i128 = 1_000_000_000_000 * MICROS;
 const NANOS: i128 = 1_000 * MICROS;
 /// The cap on rates: 10^9 jobs per second.
 const MAX_RATE: i128 = 1_000_000_000 * NANOS;
-/// The additional scale factor for the trend, so that the small change in each window is not lost to
-/// rounding.
+/// The extra fixed-point scale factor for the trend of the job arrival rate, so that its small change in each
+/// window is not lost to rounding.
 const TREND_SCALE: i128 = 1_000_000;
 /// The maximum number of slots in a recommendation.
 const MAX_SLOTS: i128 = 1_000_000;
-/// The weight that older jobs keep with each window: 15/16, so the job duration is averaged over about
-/// sixteen windows.
+/// The decay factor per window, as a fraction, for the weight of earlier jobs in the average job duration. At
+/// 15/16, the average covers about sixteen windows.
 const DURATION_DECAY: (i128, i128) = (15, 16);
-/// The smoothing divisor for the arrival rate's trend. The trend absorbs 1/4 of each change, or less if jobs
-/// last longer than four windows.
+/// The smoothing divisor for the trend of the job arrival rate. Each update moves the trend by 1/4 of the
+/// observed change, or by less if jobs last longer than four windows.
 const TREND_DIVISOR: i128 = 4;
-/// The number of smoothing periods without a job arrival after which the estimated arrival rate drops to zero
-/// (ANA-C9).
+/// The time without a job arrival after which the estimated arrival rate drops to zero, as a multiple of the
+/// period over which that rate is smoothed (ANA-C9).
 const IDLE_PERIODS: i128 = 2;
 
 /// The lower bound, median and upper bound of a value.
@@ -67,19 +67,20 @@ pub(crate) struct CapacityDetector {
 struct CapacityState {
     /// The arrival rate, in billionths of a job per second. `None` before the first window.
     rate: Option<LowMedianHigh>,
-    /// The rise of the median rate per second, in billionths multiplied by [`TREND_SCALE`].
+    /// The increase per second of the median job arrival rate, in billionths multiplied by [`TREND_SCALE`].
     trend: i128,
     last_samples: LastSampledWindow,
     /// The total processing time of finished jobs in seconds, with older jobs weighted less.
     work: LowMedianHigh,
     /// The number of finished jobs, with older jobs weighted less.
     completions: LowMedianHigh,
-    /// The time and upper bound of each recommendation made within the model's `keep` period.
+    /// The recent slot count recommendations, each as its time and its upper bound. They are stored for the
+    /// duration of the model's `keep` setting.
     recommended: VecDeque<(UnixMillis, i128)>,
 }
 
-/// The last window that had samples of job arrivals. Under rules version 1, the time of the last arrival is
-/// not tracked, and this type is encoded like an `Option`.
+/// The last window that had samples of the job arrival count. Rules version 1 does not track the time of the
+/// last arrival and never uses `Arrived`, so the type is then encoded like an `Option`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 enum LastSampledWindow {
     /// No window has had arrival samples, or windows have been missed since the last one that did.
@@ -92,7 +93,8 @@ enum LastSampledWindow {
 }
 
 impl LastSampledWindow {
-    /// Returns the state after the next window with samples, which closed at `closed`.
+    /// Returns the updated value after another window with job arrival samples has closed, at the time
+    /// `closed`.
     const fn advance(self, rules: Rules, closed: UnixMillis, has_arrivals: bool) -> Self {
         match (rules.tracks_last_arrival(), self) {
             (false, _) => Self::Closed(closed),
@@ -109,7 +111,8 @@ impl LastSampledWindow {
     }
 }
 
-/// The readings that the capacity model needs in addition to the arrivals, for one window.
+/// One window's readings of processing time, finished jobs and waiting jobs. The capacity model needs them in
+/// addition to the number of arriving jobs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WorkloadReadings {
     /// The total processing time of the jobs that finished in the window.
@@ -126,8 +129,8 @@ impl CapacityDetector {
         Self { utilization_milli, drain, lead, smooth, keep, state: CapacityState::default() }
     }
 
-    /// Returns a reason if the load is known but the model cannot recommend anything until a job has finished
-    /// (ANA-C1).
+    /// Returns why the capacity model cannot recommend a slot count yet, if it has measured job arrivals but
+    /// has not seen a job finish (ANA-C1).
     pub(crate) fn not_ready_reason(&self) -> Option<DetectorNotReady> {
         (self.state.rate.is_some() && self.job_duration(1).is_none())
             .then_some(DetectorNotReady::NoFinishedJob)
@@ -142,8 +145,9 @@ impl CapacityDetector {
         self.state = other.state.clone();
     }
 
-    /// Handles a window with unknown content. Resets the trend (ANA-C7), and marks the arrival time of the
-    /// next jobs as unknown (ANA-C2).
+    /// Handles a window whose data is missing or unreliable. Resets the trend of the job arrival rate
+    /// (ANA-C7). Also forgets when the last arrival samples came, so that the next samples are not used to
+    /// compute a rate (ANA-C2).
     pub(crate) const fn handle_gap(&mut self) {
         self.state.trend = 0;
         self.state.last_samples = LastSampledWindow::Unknown;
@@ -178,8 +182,8 @@ impl CapacityDetector {
         })
     }
 
-    /// Learns from a window with arrival samples. Returns the number of slots needed if all other inputs are
-    /// known.
+    /// Updates the capacity model from a window that has job arrival samples. Returns the number of slots
+    /// needed, or `None` if another input of the model is unknown.
     fn learn(
         &mut self,
         moment: WindowContext,
@@ -290,8 +294,8 @@ impl CapacityDetector {
         (completions > 0).then(|| (self.state.work[end] * MICROS / completions).min(MAX_VALUE))
     }
 
-    /// Returns the slots needed for the load plus the backlog, as lower bound, median and upper bound (ANA-C3
-    /// to ANA-C5).
+    /// Returns the number of slots needed to keep up with arriving jobs and to clear the backlog, as lower
+    /// bound, median and upper bound (ANA-C3 to ANA-C5).
     fn slots_needed(&self, rules: Rules, backlog: LowMedianHigh) -> Option<LowMedianHigh> {
         let rate = self.state.rate?;
         let lead_ms = i128::from(self.lead.as_millis());
@@ -312,8 +316,8 @@ impl CapacityDetector {
     }
 }
 
-/// Returns a recommendation of at least one slot, with no upper bound, if jobs are waiting. It is used while
-/// the number of slots needed is not known yet (ANA-C8).
+/// Returns a recommendation of at least one slot, with no upper bound, if jobs are waiting. The capacity
+/// model uses it until it can compute the number of slots needed (ANA-C8).
 fn initial_recommendation(
     moment: WindowContext,
     arrivals: IndicatorReading,

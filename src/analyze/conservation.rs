@@ -1,5 +1,6 @@
-//! The conservation detector: checks that inflow minus outflow equals the change in a stock (rules ANA-B1 to
-//! ANA-B5). One source reports all three, so an imbalance means that the source loses or invents something.
+//! The conservation detector: checks that inflow minus outflow equals the change in a stock, such as a
+//! queue's length (rules ANA-B1 to ANA-B5). One source reports all three, so an imbalance means that the
+//! source loses or invents something.
 //!
 //! The detector applies interval arithmetic to the merged intervals and cannot determine which of the three
 //! terms is wrong. Invariant: it stores at most the windows in its period plus two.
@@ -15,7 +16,8 @@ use quorate_documents::{
 use quorate_knowledge::windows::merge::selects;
 use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
-/// The series that must balance, with the tolerance and the period of the check.
+/// The settings of a check that inflow minus outflow equals the change in a stock, such as a backlog: the
+/// three series, the tolerance and the period to check.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct BalanceSettings {
     pub(crate) inflow: Selector,
@@ -29,10 +31,11 @@ pub(crate) struct BalanceSettings {
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct ConservationDetector {
     settings: BalanceSettings,
-    /// The windows in the checked period, oldest first. The first window contributes only its stock level,
-    /// not its flows.
+    /// The windows in the checked period, oldest first. The first window supplies only the initial stock
+    /// level (such as a backlog); its inflow and outflow are not counted.
     windows: Vec<WindowBalance>,
-    /// The agreed time at which the current imbalance started.
+    /// The agreed time since which inflow minus outflow has differed from the change in the stock (such as a
+    /// backlog).
     since: Option<UnixMillis>,
 }
 
@@ -77,14 +80,15 @@ impl ConservationDetector {
         self.check_balance(moment)
     }
 
-    /// Resets the detector to its initial state. Also called after a window with unknown content (ANA-B3).
+    /// Resets the detector to its initial state. Also called after a window whose data is missing or
+    /// unreliable (ANA-B3).
     pub(crate) fn reset(&mut self) {
         self.windows.clear();
         self.since = None;
     }
 
-    /// Drops the stored windows that precede the checked period. The period starts at the newest window that
-    /// is at least `over` old. If no window is that old, all are kept (ANA-B4).
+    /// Drops the stored windows that precede the period to check. That period starts at the newest window
+    /// whose age is at least the `over` setting. If no window is that old, all are kept (ANA-B4).
     fn drop_old_windows(&mut self, moment: WindowContext) {
         let now = moment.window_end();
         let over = self.settings.over;
@@ -93,7 +97,8 @@ impl ConservationDetector {
         self.windows.drain(..old.saturating_sub(1));
     }
 
-    /// Compares the imbalance over the period with the tolerance (ANA-B5).
+    /// Returns a symptom if, over the checked period, inflow minus outflow differs from the change in the
+    /// stock (such as a backlog) by more than the tolerance (ANA-B5).
     fn check_balance(&mut self, moment: WindowContext) -> Option<DetectedSymptom> {
         let (first, rest) = self.windows.split_first()?;
         let last = rest.last()?;
@@ -141,7 +146,8 @@ fn sum_selected_series(
     (term.series > 0).then_some(term)
 }
 
-/// Subtracts two intervals. The result contains the difference of every pair of their points.
+/// Subtracts the interval `other` from `one`. The result contains every difference between a value in `one`
+/// and a value in `other`.
 const fn subtract(one: Interval, other: Interval) -> Interval {
     Interval {
         low: one.low.minus(other.high),

@@ -30,8 +30,8 @@ pub(crate) struct AnomalyDetector {
     hold: Millis,
     detector: SeriesDetector,
     current: Option<CurrentAnomaly>,
-    /// The errors that have been reported since the series with the total event count last had a new value
-    /// (ANA-U8).
+    /// The errors that a burn rate detector has received but not yet used, because the series with the total
+    /// event count has had no new value since they arrived (ANA-U8).
     pending_errors: Option<Interval>,
 }
 
@@ -44,7 +44,8 @@ struct CurrentAnomaly {
     raised: bool,
 }
 
-/// One point from the interval of each series that the detector reads.
+/// One set of input values for a detector: a single value from the range (lower bound to upper bound) of each
+/// series that it reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct PointChoice {
     primary: Quantity,
@@ -77,8 +78,8 @@ impl AnomalyDetector {
         Self { hold, detector, current: None, pending_errors: None }
     }
 
-    /// Processes the readings of one window. `own` is the policy's reading, and `beside` is the second series
-    /// of a detector that reads two.
+    /// Processes the readings of one window. `own` is the reading of the policy's main series. `beside` is
+    /// the reading of the second series, for a detector that needs two.
     pub(crate) fn observe(
         &mut self,
         moment: WindowContext,
@@ -108,14 +109,16 @@ impl AnomalyDetector {
         self.report(moment, moment.measured_until(own), budget)
     }
 
-    /// Returns whether a value that the detector would learn from is unbounded on one side. The stall
-    /// detector needs only a lower bound of the backlog.
+    /// Returns whether a reading that the detector would learn from lacks a lower or an upper bound. The
+    /// second series `beside` is checked only for the burn rate detector, because the stall detector needs
+    /// just a lower bound of the backlog.
     fn has_unbounded_input(&self, own: IndicatorReading, beside: IndicatorReading) -> bool {
         let is_open = |reading: IndicatorReading| reading.value().is_some_and(Interval::is_open);
         is_open(own) || matches!(self.detector, SeriesDetector::BurnRate(_)) && is_open(beside)
     }
 
-    /// Tests a reading that is only a lower bound, without learning from it (ANA-U9).
+    /// Checks a reading that has only a lower bound for an anomaly, without updating what the detector has
+    /// learned (ANA-U9).
     fn observe_lower_bound(&mut self, moment: WindowContext, own: IndicatorReading) {
         let is_of_one_value =
             matches!(self.detector, SeriesDetector::Incidents(_) | SeriesDetector::Outlier(_));
@@ -161,14 +164,18 @@ impl AnomalyDetector {
         }
     }
 
-    /// Returns whether the detector counts events alongside a second series. Having no samples is normal for
-    /// such a count.
+    /// Returns whether the detector's main series counts events, as for the burn rate (errors) and stall
+    /// (completions) detectors. It is normal for such a series to have no samples.
     pub(crate) const fn counts_events(&self) -> bool {
         matches!(self.detector, SeriesDetector::BurnRate(_) | SeriesDetector::Stall(_))
     }
 
-    /// Returns the event count implied by the policy's own reading (ANA-U8). An engine may send an error
-    /// counter only once there is an error, and may send a pool's completions less often than its backlog.
+    /// Returns the number of errors or completions to feed to the detector for this window (ANA-U8). It
+    /// includes errors that were deferred from earlier windows.
+    ///
+    /// If the counter `own` has stopped sending while the second series `beside` has a new value, the count
+    /// is zero. An engine may send an error counter only when there is an error, and may send completions
+    /// less often than the backlog.
     fn effective_event_count(&mut self, own: IndicatorReading, beside: IndicatorReading) -> IndicatorReading {
         match (&self.detector, own, beside) {
             (SeriesDetector::BurnRate(_), IndicatorReading::Fresh(errors), IndicatorReading::Fresh(_)) => {
@@ -190,7 +197,7 @@ impl AnomalyDetector {
         }
     }
 
-    /// Clears the current finding after a gap or a window with unknown content (ANA-U5).
+    /// Clears the current finding after windows whose data is missing or unreliable (ANA-U5).
     pub(crate) const fn handle_gap(&mut self) {
         (self.current, self.pending_errors) = (None, None);
         self.detector.handle_gap();
@@ -207,14 +214,16 @@ impl AnomalyDetector {
         self.detector.reset();
     }
 
-    /// Returns whether the state could have resulted from real windows.
+    /// Returns whether the detector's state is plausible, meaning that processing real windows could have
+    /// produced it.
     pub(crate) fn is_valid(&self) -> bool {
         self.detector.is_valid()
     }
 
-    /// Returns three sets of input values for the detector, taken from the readings' intervals: one extreme,
-    /// the medians and the other extreme. For a detector with two series, they are ordered from least to most
-    /// likely to produce a finding. Returns `None` if the second series lacks a usable value.
+    /// Returns three sets of input values with which to test the detector, taken from the readings'
+    /// intervals: one extreme, the medians, and the other extreme. If the detector reads two series, the sets
+    /// are ordered from least to most likely to produce a finding. Returns `None` if the second series lacks
+    /// a usable value.
     fn pick_test_points(&self, own: Interval, beside: IndicatorReading) -> Option<[PointChoice; 3]> {
         let choices = |own: [Quantity; 3], beside: [Quantity; 3]| {
             [0, 1, 2].map(|end| PointChoice { primary: own[end], secondary: beside[end] })
@@ -340,13 +349,16 @@ fn run_detector(detector: &mut SeriesDetector, at: UnixMillis, choice: PointChoi
     verdict.finding
 }
 
-/// Returns whether an interval is anomalous throughout: its three test points in `choices` are anomalous, and
-/// no completely normal value lies between them (ANA-U2). Each point's explanation gives its distance to the
-/// nearest normal value. No normal value fits between two neighbouring points that are closer together than
-/// the sum of those distances.
+/// Returns whether every value in a reading's interval counts as anomalous (ANA-U2). `choices` holds three
+/// values from the interval, and `found` holds the detector's result for each.
+///
+/// All three must be anomalous, and no completely normal value may lie between them. Each result gives the
+/// distance to the nearest normal value, so two neighbouring values must be closer together than the sum of
+/// their distances.
 fn is_anomalous_throughout(choices: [PointChoice; 3], found: [Option<Explanation>; 3]) -> bool {
-    /// A safety margin for rounding. If a normal value lies exactly between two test points, their distances
-    /// to it add up to exactly the gap between them, and rounding must not hide that.
+    /// A safety factor against floating-point rounding. If a normal value lies between two anomalous values,
+    /// their distances to it add up to exactly the gap between them. Rounding must not make that gap look
+    /// smaller than the sum.
     const ROUNDING: f64 = 1.0 - 1e-9;
     let [Some(low), Some(middle), Some(high)] = found else { return false };
     let near = |one: usize, other: usize, apart: f64| {
@@ -357,8 +369,9 @@ fn is_anomalous_throughout(choices: [PointChoice; 3], found: [Option<Explanation
         && near(1, 2, middle.seen.distance_from_normal() + high.seen.distance_from_normal())
 }
 
-/// Returns the interval to report as a finding's observed value (ANA-U6). If the detector measures burn rates
-/// or times, the interval spans those measurements for the anomalous test points. Otherwise it is `value`.
+/// Returns the interval to report as a finding's observed value (ANA-U6). For most detectors this is `value`.
+/// For a detector that reports a burn rate or a duration, it is the range of the rates or durations in the
+/// explanations `found`.
 fn observed_interval(value: Interval, found: [Option<Explanation>; 3]) -> Interval {
     let mut measured =
         found.into_iter().flatten().filter_map(|explanation| explanation.seen.derived_measurement());

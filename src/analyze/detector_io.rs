@@ -26,7 +26,8 @@ pub(crate) type MergedWindowSeries = BTreeMap<SeriesKey, BTreeMap<Statistic, Int
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DetectorInput<'a> {
     pub(crate) own: IndicatorReading,
-    /// The readings that the detector uses in addition to the policy's own. Empty if the window lacks them.
+    /// The readings that the detector needs besides that of the policy's main series. Empty if the window
+    /// lacks them.
     pub(crate) extra: &'a [IndicatorReading],
     pub(crate) merged: &'a MergedWindowSeries,
     /// The values of the policy's series in each replica's report. Set only if the reports differ and the
@@ -39,16 +40,17 @@ pub(crate) struct DetectorInput<'a> {
 }
 
 impl DetectorInput<'_> {
-    /// Returns the policy's own reading for index 0, and one of the extra readings for a higher index.
+    /// Returns the reading of the policy's main series for index 0, and one of its additional readings for a
+    /// higher index.
     pub(crate) fn reading(&self, index: usize) -> IndicatorReading {
         let further = |index: usize| self.extra.get(index).copied();
         // ANA-W4: a missing reading is unknown.
         index.checked_sub(1).map_or(Some(self.own), further).unwrap_or(IndicatorReading::Unknown)
     }
 
-    /// Returns whether the condition `holds` is true in enough replica reports to include an honest one
-    /// (ANA-X6). A series with new samples is evaluated with the report's own value, and any other series
-    /// with the merged reading.
+    /// Returns whether the predicate `holds` is true for so many replicas' reports that at least one of them
+    /// must be honest (ANA-X6). For a series with new samples, the predicate receives the value in that
+    /// report. For any other series, it receives the value merged from all reports.
     pub(crate) fn holds_in_an_honest_report(&self, holds: impl Fn(&[Option<Values>]) -> bool) -> bool {
         let Some(PerReportValues { reports, one_honest }) = self.by_report else { return true };
         let own = |(index, values): (usize, &Option<Quantity>)| match self.reading(index) {
@@ -64,8 +66,8 @@ impl DetectorInput<'_> {
         seen >= *one_honest
     }
 
-    /// Returns whether a policy is undecided, for example because its expression lacks samples or cannot be
-    /// computed.
+    /// Returns whether it is unknown if this policy's condition holds, for example because its expression
+    /// lacks samples or cannot be computed.
     pub(crate) fn is_undecided(&self, policy: &str) -> bool {
         self.undecided.contains(policy)
     }

@@ -83,9 +83,10 @@ impl ExpressionDetector {
         })
     }
 
-    /// Returns the event time up to which the symptom has been measured (ANA-X3). A series that had a new
-    /// value when the symptom started may have caused it. Until that series is measured again, the result
-    /// stays at the symptom's start time.
+    /// Returns the event time up to which the symptom counts as observed, for measuring its minimum duration
+    /// (ANA-X3). This is normally the end of the current window. If one of the series was last measured when
+    /// the symptom started, it is that start time instead, because that single measurement may have caused
+    /// the symptom.
     fn measured_until(&self, moment: WindowContext, readings: &[IndicatorReading]) -> UnixMillis {
         let began = self.active.map(|lasting| lasting.started_at(moment));
         let is_new =
@@ -93,8 +94,8 @@ impl ExpressionDetector {
         began.filter(is_new).unwrap_or(moment.window_end())
     }
 
-    /// Returns the index of the series that leaves the expression undecided, if any. Index 0 is the policy's
-    /// own series.
+    /// Returns the index of the series whose missing value prevents the expression from being evaluated, if
+    /// any. Index 0 is the policy's main series.
     pub(crate) fn blocking_input(&self, sight: DetectorInput<'_>) -> Option<usize> {
         match self.expression.steps().get(self.unknown_step(sight)?) {
             Some(ExpressionStep::Input(input)) => Some(usize::from(*input)),
@@ -126,8 +127,8 @@ impl ExpressionDetector {
         }
     }
 
-    /// Returns whether a policy's symptom is present (ANA-X1). For the expression's own policy, returns
-    /// whether the symptom is active from an earlier window.
+    /// Returns whether the named policy currently has a symptom (ANA-X1). If that is the policy that this
+    /// expression belongs to, returns whether its symptom was already active before this window.
     fn symptom_truth(&self, policy: &str, sight: DetectorInput<'_>) -> Option<Truth> {
         if policy == self.policy {
             return Some(if self.active.is_some() { Truth::Every } else { Truth::None });
@@ -156,7 +157,8 @@ impl ExpressionDetector {
         self.active = None;
     }
 
-    /// Discards a symptom that has not yet reached its hold time (ANA-W5).
+    /// Discards a symptom that has not yet lasted long enough to be reported. Called after windows whose data
+    /// is missing or unreliable (ANA-W5).
     pub(crate) fn handle_gap(&mut self) {
         self.active = self.active.filter(|lasting| lasting.is_past_hold);
     }

@@ -114,7 +114,7 @@
 //!   the highest within the last `keep`. As a result, slots are added as soon as every choice of points needs
 //!   more, and removed only after every choice needed fewer for that whole period.
 //! - **ANA-C7** There is a finding in every window that has new arrival samples and in which all other inputs
-//!   are known, and in no other window. A window with unknown content resets the trend.
+//!   are known, and in no other window. A window whose data is missing or unreliable resets the trend.
 //! - **ANA-C8** While jobs are waiting, at least one slot is recommended. This also applies while the job
 //!   duration or the arrival rate is unknown, because no job could ever finish without a slot (rules 2).
 //! - **ANA-C9** The rate drops to zero once no job has arrived for more than twice the larger of `smooth` and

@@ -55,7 +55,8 @@ impl ThresholdDetector {
         self.active = None;
     }
 
-    /// Discards a symptom that has not yet been observed for its whole hold time (ANA-W5).
+    /// Discards a symptom that has not yet lasted long enough to be reported. Called after windows whose data
+    /// is missing or unreliable (ANA-W5).
     pub(crate) fn handle_gap(&mut self) {
         self.active = self.active.filter(|lasting| lasting.is_past_hold);
     }
@@ -91,8 +92,8 @@ impl ThresholdDetector {
         })
     }
 
-    /// Handles an interval that lies on both sides of the threshold. It neither starts nor ends the symptom
-    /// (ANA-T5).
+    /// Handles a reading whose range of possible values lies on both sides of the threshold. Such a reading
+    /// neither starts nor ends the symptom (ANA-T5).
     fn observe_undecided(&mut self, moment: WindowContext, value: Interval) -> Option<DetectedSymptom> {
         self.handle_gap();
         // An unbounded interval crosses every threshold, so that alone is no evidence of the symptom.

@@ -143,7 +143,7 @@ impl ApiListener {
         self.metrics.clone()
     }
 
-    /// Serves until `stop` is true, then drains for a bounded time.
+    /// Serves HTTP until `stop` is true, then gives the requests in flight a limited time to finish.
     pub async fn serve(self, listener: TcpListener, routes: Router, stop: watch::Receiver<bool>) {
         let routes = match self.guard {
             Some(guard) => guard.protect(routes),

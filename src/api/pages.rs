@@ -32,8 +32,8 @@ pub struct TargetPage {
 pub struct PoliciesPage {
     /// The policies in force, and the signatures for proposed changes.
     pub status: PoliciesStatus,
-    /// SHA-256 of the whole text. If the joined pages have another digest, the policies changed while they
-    /// were read.
+    /// SHA-256 of the entire policy file. If the concatenated pages have a different digest, the policies
+    /// changed while the pages were being read.
     pub digest: Digest,
     /// At most 1 MiB of the text.
     pub text: String,
@@ -41,7 +41,7 @@ pub struct PoliciesPage {
     pub next: Option<usize>,
 }
 
-/// One page of the entries that remain in the genesis for removed targets.
+/// One page of the list of removed targets. The genesis keeps a target's entry after the target is removed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RemovedPage {
@@ -77,7 +77,7 @@ pub fn text_page(text: &str, offset: usize) -> Option<(&str, Option<usize>)> {
 
 impl StatusSnapshot {
     /// Returns a copy in which the lists that grow with the fleet are empty: `targets`, `findings` and
-    /// `hindered`.
+    /// `hindered` (the policies that cannot act).
     #[must_use]
     pub fn summary(&self) -> Self {
         Self {

@@ -44,7 +44,8 @@ pub struct ServedPolicies {
     /// The policies in force, and the signatures for proposed changes.
     #[serde(flatten)]
     pub status: PoliciesStatus,
-    /// The policy file, consisting of the genesis with the policies in force.
+    /// The text of the cluster's current policy file: the genesis settings, with the policies that are now in
+    /// force.
     pub text: String,
 }
 

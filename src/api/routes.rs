@@ -5,7 +5,8 @@
 
 use crate::tokens::TokenScope;
 
-/// No token is needed. Process supervisors have none, and these responses contain nothing sensitive.
+/// The scope list of a route that needs no token, such as a health check. Process supervisors have no token,
+/// and these responses contain nothing sensitive.
 const OPEN: &[TokenScope] = &[];
 const READERS: &[TokenScope] = &[TokenScope::Read, TokenScope::Operator];
 const AGENTS_AND_READERS: &[TokenScope] = &[TokenScope::Agent, TokenScope::Read, TokenScope::Operator];

@@ -52,7 +52,8 @@ pub struct SeriesList {
     /// The rules version, which determines how series attributes are matched against those in a policy.
     #[serde(default = "first_rules")]
     pub rules: u32,
-    /// The reported series, sorted by source and name, followed by those that no policy or target selects.
+    /// The series that this replica includes in its reports, sorted by source and name, followed by the
+    /// series that no policy or target selects.
     pub series: Vec<ServedSeries>,
     /// The histograms that have explicit bounds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

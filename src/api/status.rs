@@ -100,15 +100,16 @@ pub struct StatusSnapshot {
     pub not_ready: Vec<NotReady>,
     /// The alarms that need an operator's attention.
     pub alarms: Vec<Alarm>,
-    /// An alarm raised when a peer has switched to a recovery root (a root that starts a new epoch after the
-    /// quorum was lost) that this replica rejects. It is separate from `alarms`, because clients of earlier
-    /// releases cannot parse a new alarm kind there.
+    /// An alarm that is raised when a peer has started a new epoch to recover from a lost quorum, and this
+    /// replica rejects that epoch's root. It is not listed in `alarms`, because clients of earlier releases
+    /// cannot parse a new alarm kind there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery_alarm: Option<String>,
-    /// The overall service level.
+    /// The overall service level: whether the control loop works fully, partly or not at all.
     #[serde(default)]
     pub works: ServiceLevel,
-    /// The things that the replica currently lacks. Empty if everything works.
+    /// Descriptions of what the replica currently lacks to work fully, such as a quorum. Empty if everything
+    /// works.
     #[serde(default)]
     pub without: Vec<String>,
     /// The replica's dependencies other than its peers, and whether each one responds.
@@ -155,9 +156,9 @@ pub struct TransferStatus {
     pub from: Option<String>,
 }
 
-/// Returns the default for [`WindowStatus::whole`], the newest window for which the replica has complete
-/// data. The default is window 0 rather than `None`, so that clients do not wait for a release that never
-/// reports this field.
+/// Returns the value of [`WindowStatus::whole`] (the newest window with complete data) to assume for a
+/// replica of an earlier release, which omits that field. It is window 0 rather than `None`, so that clients
+/// do not wait forever for such a replica to have a complete window.
 const fn first_window() -> Option<WindowIndex> {
     Some(WindowIndex::new(0))
 }
@@ -168,14 +169,15 @@ const fn first_window() -> Option<WindowIndex> {
 pub struct WindowStatus {
     /// The newest window that this replica reported.
     pub reported: Option<WindowIndex>,
-    /// The newest window for which this replica missed no telemetry. Null after a start, until there is such
-    /// a window.
+    /// The newest window for which this replica missed no telemetry. Null from the replica's startup until it
+    /// has such a window.
     #[serde(default = "first_window")]
     pub whole: Option<WindowIndex>,
     /// The newest window that closed.
     pub closed: Option<WindowIndex>,
-    /// The time from the end of the newest closed window until the cluster closed it, in agreed time. If the
-    /// next window is overdue, this is instead the time since the end of that next window.
+    /// The delay between the end of the newest closed window and the time at which the cluster closed it, in
+    /// agreed time. If the following window is overdue, this is instead the time that has passed since that
+    /// window ended.
     pub lag_ms: Millis,
     /// The agreed time since which windows have closed without any series. Absent while windows contain
     /// series.
@@ -183,7 +185,8 @@ pub struct WindowStatus {
     pub without_series_since_ms: Option<UnixMillis>,
 }
 
-/// An ongoing symptom. It is removed with the first window that does not show it.
+/// An ongoing symptom that a policy has detected. It is removed from the status as soon as a window no longer
+/// shows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct FindingStatus {
@@ -201,8 +204,8 @@ pub struct FindingStatus {
     /// that starts the symptom. In later windows, it is the threshold that ends it. For missing data, it is
     /// the longest allowed silence in seconds.
     pub against: Option<String>,
-    /// The result that an agent reported for a target, if the symptom is that the target's series contradict
-    /// that report. Absent for all other symptoms.
+    /// The result that an agent reported for a target. Present only if the symptom is that the target's
+    /// telemetry contradicts that result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim: Option<String>,
 }
@@ -252,11 +255,13 @@ impl PeerStatus {
 pub struct StoreStatus {
     /// The store's current activity or failure.
     pub state: StoreState,
-    /// The newest height in the store. Until the store has been read, the journal's height at startup.
+    /// The newest block height in the Postgres store. Until the replica has queried the store, this is the
+    /// newest height that its journal had at startup.
     pub applied_height: Height,
     /// The number of committed heights that are not stored yet.
     pub lag_heights: u64,
-    /// The agreed time between the newest stored block and the newest committed block.
+    /// How far the Postgres store lags: the difference in agreed time between the newest committed block and
+    /// the newest stored block.
     #[serde(default)]
     pub lag_ms: Millis,
     /// The number of heights that the store may lag before the replica stops signing plans.
@@ -371,7 +376,7 @@ pub struct EvidenceStatus {
     pub replica: String,
     /// The kind of violation.
     pub kind: EvidenceKind,
-    /// A human-readable description of what the statements refer to.
+    /// A human-readable description of what the offending signed statements are about.
     pub about: String,
     /// SHA-256 of the evidence.
     pub digest: Digest,
@@ -417,8 +422,8 @@ pub enum NotReadyReason {
     NoQuorum,
     /// The replica rejected its journal, so it does not vote.
     JournalRefused,
-    /// The replica closed its epoch after the quorum was lost. It does not vote until it receives the next
-    /// root.
+    /// After the cluster lost its quorum, an operator permanently stopped this replica from voting in the
+    /// current epoch. It votes again once it receives the next epoch's root.
     EpochClosed,
     /// Another process is using the replica's key. The replica does not vote until it is restarted.
     KeyInUse,

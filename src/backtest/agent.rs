@@ -28,8 +28,8 @@ use quorate_types::{CycleNumber, Millis, SecretKey, Shard, TargetId, UnixMillis}
 /// The clock skew that the agent tolerates, the same as in `quorate agent run`.
 const CLOCK_TOLERANCE: Millis = Millis::from_secs(30);
 
-/// The maximum number of steps per poll: two rounds of fetching a plan, reading the target and applying a
-/// change.
+/// The maximum number of steps that the agent performs after one poll for heads. It is enough to fetch a
+/// plan, read the target and apply a change, twice.
 const STEPS_PER_PULL: usize = 6;
 
 /// The simulated agent of one target.

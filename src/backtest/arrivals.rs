@@ -12,13 +12,14 @@ pub const MAX_JOBS: usize = 5_000_000;
 /// One job in a backtest's workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WorkloadJob {
-    /// The arrival time, in milliseconds after the first row.
+    /// The job's arrival time, in milliseconds after the time of the first row in the arrivals file.
     pub at_ms: u64,
     /// The processing time in milliseconds, at least 1.
     pub work_ms: u64,
 }
 
-/// The formula for a job's duration: a fixed part, plus parts proportional to numbers in its row.
+/// The formula for a job's duration: a fixed part, plus parts that are proportional to numeric columns of the
+/// job's row in the arrivals file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JobDurationModel {
     /// The fixed part of the duration, in microseconds.
@@ -128,7 +129,8 @@ fn parse_integer(cells: &Cells<'_>, column: usize) -> Result<u64, TableError> {
     })
 }
 
-/// Expands the rows into jobs. Returns `None` if there are no jobs or too many.
+/// Converts the rows of an arrivals file into individual jobs. Returns `None` if there are no jobs or too
+/// many.
 fn expand_rows(rows: &[ArrivalRow]) -> Option<Vec<WorkloadJob>> {
     let begin = rows.first()?.at_ms;
     let last = rows.len() - 1;
@@ -191,7 +193,7 @@ mod tests {
         assert!(refused.starts_with("line 1: the column requests is not used"), "{refused}");
     }
 
-    /// Each row has the input and the expected start of the error message.
+    /// Each test case has the contents of an arrivals file and the expected start of the error message.
     #[test]
     fn errors_name_the_problem_and_its_location() {
         let rows = [
@@ -202,7 +204,7 @@ mod tests {
             ("t,In,Out\n1, x,2\n", "line 2, column In: \"x\" is not a number"),
             ("t,In,Out\n1,2.5,2\n", "line 2, column In: \"2.5\" is not a whole number of at most 18 digits"),
             ("t,In,Out\n1,2\n", "line 2, column Out: the row has only 2 cell(s)"),
-            ("t,In,Out\n1,2,3,4\n", "line 2: 4 cells, but the header has 3: t, In, Out"),
+            ("t,In,Out\n1,2,3,4\n", "line 2: the row has 4 cells, but the header has 3: t, In, Out"),
             ("t,In,Out\n5,1,1\n4,1,1\n", "line 3: this row is older than the one above it"),
             (
                 "t,In,Out\n2023-13-01 00:00:00,1,1\n",
@@ -211,7 +213,7 @@ mod tests {
             ("t,In,Out\n20231301,1,1\n20231116,1,1\n", "line 3, column t: \"20231116\" is not a time"),
             (
                 "45383.01042,1\n45383.02083,1\n",
-                "line 1, column timestamp: \"45383.01042\" may be a spreadsheet's",
+                "line 1, column timestamp: \"45383.01042\" is ambiguous: it could be a spreadsheet's",
             ),
         ];
         for (text, expected) in rows {

@@ -50,7 +50,7 @@ pub struct BaselineResult {
     pub ended_ms: u64,
 }
 
-/// The queue and workload on which the baselines are compared.
+/// The simulated queue and workload on which the baseline scaling rules are compared.
 #[derive(Clone, Debug)]
 pub struct BaselineScenario {
     /// The settings of the queue.
@@ -84,14 +84,14 @@ impl BaselineScenario {
         }
     }
 
-    /// Runs the static baseline with this number of workers (BACKTEST-B1).
+    /// Runs the workload with a fixed number of workers, as a baseline for comparison (BACKTEST-B1).
     #[must_use]
     pub fn measure_fixed_pool(&self, workers: u32) -> BaselineResult {
         self.measure(workers, &mut FixedPool(workers))
     }
 
-    /// Finds the smallest static pool without a violation by binary search (BACKTEST-B1). Returns `None` if
-    /// `most` workers are not enough.
+    /// Finds, by binary search, the smallest fixed number of workers that never violates the service level
+    /// (BACKTEST-B1). Returns `None` if `most` workers are not enough.
     #[must_use]
     pub fn find_smallest_fixed_pool(&self, most: u32) -> Option<(u32, BaselineResult)> {
         let serves = |workers| {
@@ -123,10 +123,12 @@ impl BaselineScenario {
         self.jobs.iter().map(|job| job.work_ms).sum()
     }
 
-    /// Runs the foresight baseline, which has all arrivals in advance, against the queue (BACKTEST-B3). The
-    /// candidates are greedy schedules that start with 0 to `most` ready workers, and a constant pool of
-    /// `most` workers. Returns the cheapest result after unneeded workers are removed, or `None` if no
-    /// candidate meets the service level.
+    /// Searches for a cheap worker schedule using advance knowledge of all job arrivals, as a baseline for
+    /// comparison (BACKTEST-B3).
+    ///
+    /// The candidates are greedy schedules that start with 0 to `most` ready workers, and a constant pool of
+    /// `most` workers. Returns the result of the cheapest candidate after its unneeded workers are removed,
+    /// or `None` if no candidate meets the service level.
     #[must_use]
     pub fn measure_foresight(&self, most: u32) -> Option<BaselineResult> {
         let stride = most.div_ceil(FORESIGHT_INITIAL_SIZES).max(1) as usize;
@@ -147,8 +149,9 @@ impl BaselineScenario {
         trimmed.min_by_key(|measured| measured.account.worker_ms)
     }
 
-    /// Removes workers one at a time from ever shorter parts of a schedule, as long as it meets the service
-    /// level and gets cheaper.
+    /// Lowers the cost of a worker schedule by removing one worker at a time, first for long periods and then
+    /// for shorter ones. A removal is kept only if the schedule gets cheaper and still meets the service
+    /// level.
     fn trim(&self, mut schedule: Schedule, mut best: BaselineResult) -> BaselineResult {
         let steps = schedule.workers.len();
         let shortest = usize::try_from(SHORTEST_TRIM_MS / schedule.step_ms).unwrap_or(1).max(1);
@@ -195,11 +198,12 @@ impl BaselineScenario {
 /// gives a worker time to stop and start again.
 const SHORTEST_TRIM_MS: u64 = 30_000;
 
-/// The number of greedy schedules that the foresight baseline tries, each with a shorter allowed wait per
-/// job.
+/// The maximum number of attempts to build a greedy worker schedule that meets the service level. Each
+/// attempt allows a shorter wait per job.
 const FORESIGHT_TRIES: u64 = 10;
 
-/// The number of initial pool sizes that the foresight baseline, which has all arrivals in advance, tries.
+/// The number of initial pool sizes to try when searching for a cheap worker schedule with advance knowledge
+/// of all job arrivals.
 const FORESIGHT_INITIAL_SIZES: u32 = 16;
 
 struct FixedPool(u32);
@@ -210,15 +214,16 @@ impl ScalingRule for FixedPool {
     }
 }
 
-/// The interval at which target tracking runs, which is also the period of its scaling limits.
+/// The interval at which the baseline modelled on the Kubernetes horizontal pod autoscaler runs. Its limit on
+/// scaling up applies per interval.
 const SYNC_MS: u64 = 15_000;
 /// The stabilization window for scaling down: how long the highest recommendation stays in effect.
 const SCALE_DOWN_MS: u64 = 300_000;
-/// The tolerance of the target tracking autoscaler. It changes nothing while the utilisation differs from the
-/// target utilisation by at most the target divided by this number.
+/// The divisor that gives the baseline autoscaler's tolerance. With 10, the autoscaler changes nothing while
+/// the utilisation is within a tenth of the target utilisation.
 const TOLERANCE_DIVISOR: u64 = 10;
-/// The number of workers that one scale-up may add. If doubling the pool adds more, that is the limit
-/// instead.
+/// The number of workers that the baseline autoscaler can always add in one step. Its limit per step is this
+/// number or the current pool size, whichever is larger.
 const SCALE_UP_WORKERS: u32 = 4;
 
 /// The target tracking baseline, modelled on the Kubernetes horizontal pod autoscaler (BACKTEST-B2).

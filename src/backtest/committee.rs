@@ -30,8 +30,8 @@ const LINK_DELAY: Millis = Millis::new(20);
 /// trips and disk flushes.
 const COMMIT_DELAY: Millis = Millis::new(100);
 
-/// The maximum number of heads for which the backtest tracks which replicas have certified them. A head is
-/// tracked only until all replicas have certified it, so a few per shard are enough.
+/// The maximum number of heads for which the backtest records which replicas have certified them. A head's
+/// record is dropped once all replicas have certified it, so a few records per shard are enough.
 const MAX_TRACKED_HEADS: usize = 1_024;
 
 /// An event that is scheduled for the committee.
@@ -186,7 +186,8 @@ impl BacktestCommittee {
         self.next_event_seq += 1;
     }
 
-    /// Reports the windows whose grace period is over, then runs the control cycle's timers (BACKTEST-L2).
+    /// Makes one replica submit its reports for all windows whose grace period for late samples is over, then
+    /// runs its control cycle's timers (BACKTEST-L2).
     fn run_replica_timers(&mut self, index: usize, now: UnixMillis) {
         let replica = &mut self.replicas[index];
         while let Some(window) = replica.reporting.take_due_window(now) {

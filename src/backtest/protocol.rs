@@ -54,7 +54,7 @@ pub struct OrderedTargetState {
 }
 
 impl PlantOrder {
-    /// Serializes the order as one line of JSON, including the newline.
+    /// Serializes this message to the simulated system as one line of JSON, including the newline.
     ///
     /// # Panics
     /// Never panics, because all fields are integers or strings.
@@ -141,7 +141,7 @@ pub enum PlantAttribute {
 
 /// An error in a response from the plant (the simulated system), with its location.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the plant's line {line}, {place}: {why}")]
+#[error("line {line} of the plant program's output, {place}: {why}")]
 pub struct AnswerError {
     /// The line number in the simulated system's output, starting at 1.
     pub line: u64,
@@ -193,7 +193,8 @@ impl PlantAnswer {
         }
         if self.now_ms != span.now {
             let why =
-                format!("{} is not the order's time, {}; answer each order once", self.now_ms, span.now);
+                format!("{} is not the order's time, {}; the plant must answer each order (input line) exactly \
+                     once, with the same now_ms", self.now_ms, span.now);
             return Err(("field now_ms".to_owned(), why));
         }
         for (place, sample) in self.samples.iter().enumerate() {
@@ -235,7 +236,8 @@ fn describe_syntax_error(why: &str, bytes: &[u8], column: usize) -> String {
         .take(40)
         .collect();
     format!(
-        "{why} at {there:?}; the plant must write only answers to standard output, one JSON object per line"
+        "{why} at {there:?}; the plant (the simulated system) must write only answers to standard \
+             output, one JSON object per line"
     )
 }
 
@@ -271,7 +273,7 @@ impl PlantSample {
         let at = self.time(span.now);
         if at < span.from || at >= span.now {
             let why = format!(
-                "{at} is outside this step, which runs from {} to just before {}",
+                "the time {at} is outside this step, which runs from {} to just before {}",
                 span.from, span.now
             );
             return Err(("at_ms", why));
@@ -339,54 +341,58 @@ mod tests {
         assert_eq!(point.series_key().attributes.len(), 2);
     }
 
-    /// Each row has a line from the simulated system and the expected start of the error message.
+    /// Each test case has a line of output from the simulated system and the expected start of the error
+    /// message.
     #[test]
     fn errors_name_the_problem_its_location_and_the_allowed_values() {
         let rows = [
-            ("{".to_owned(), "the plant's line 7, column 1: EOF while parsing an object"),
+            ("{".to_owned(), "line 7 of the plant program's output, column 1: EOF while parsing an object"),
             (
                 "plant ready".to_owned(),
-                "the plant's line 7, column 1: expected value at \"plant ready\"; the plant must write \
-                 only answers to standard output, one JSON object per line",
+                "line 7 of the plant program's output, column 1: expected value at \"plant ready\"; \
+                     the plant (the simulated system) must write only answers to standard output, one JSON \
+                     object per line",
             ),
             (
                 sample(&VALID_SAMPLE_FIELDS.replace('3', "NaN")),
-                "the plant's line 7, column 95: expected value at \"NaN}]}\"",
+                "line 7 of the plant program's output, column 95: expected value at \"NaN}]}\"",
             ),
             (
                 r#"{"v":1,"now_ms":2000,"samples":[],"finished":true}"#.to_owned(),
-                "the plant's line 7, column 44: unknown field `finished`, expected one of `v`, `now_ms`, \
-                 `samples`, `done`, `account`",
+                "line 7 of the plant program's output, column 44: unknown field `finished`, expected \
+                     one of `v`, `now_ms`, `samples`, `done`, `account`",
             ),
             (
                 r#"{"v":2,"now_ms":2000,"samples":[]}"#.to_owned(),
-                "the plant's line 7, field v: version 2 is not supported; only 1 is",
+                "line 7 of the plant program's output, field v: version 2 is not supported; only 1 is",
             ),
             (
                 r#"{"v":1,"now_ms":2001,"samples":[]}"#.to_owned(),
-                "the plant's line 7, field now_ms: 2001 is not the order's time, 2000",
+                "line 7 of the plant program's output, field now_ms: 2001 is not the order's time, 2000",
             ),
             (
                 sample(&VALID_SAMPLE_FIELDS.replace("gauge", "level")),
-                "the plant's line 7, column 85: unknown variant `level`, expected `gauge` or `counter`",
+                "line 7 of the plant program's output, column 85: unknown variant `level`, expected \
+                     `gauge` or `counter`",
             ),
             (
                 sample(&VALID_SAMPLE_FIELDS.replace("queue.depth", "")),
-                "the plant's line 7, field samples[0].name: a name must have 1 to 255 bytes, not 0",
+                "line 7 of the plant program's output, field samples[0].name: a name must have 1 to \
+                     255 bytes, not 0",
             ),
             (
                 sample(&VALID_SAMPLE_FIELDS.replace("gauge", "counter").replace('3', "-3")),
-                "the plant's line 7, field samples[0].value: a counter must not be negative, but the \
-                 value is -3",
+                "line 7 of the plant program's output, field samples[0].value: a counter must not be \
+                     negative, but the value is -3",
             ),
             (
                 sample(&format!(r#"{VALID_SAMPLE_FIELDS},"at_ms":2000"#)),
-                "the plant's line 7, field samples[0].at_ms: 2000 is outside this step, which runs \
-                 from 1000 to just before 2000",
+                "line 7 of the plant program's output, field samples[0].at_ms: the time 2000 is \
+                     outside this step, which runs from 1000 to just before 2000",
             ),
             (
                 sample(&VALID_SAMPLE_FIELDS.replace('3', "1e300")),
-                "the plant's line 7, field samples[0].value: ",
+                "line 7 of the plant program's output, field samples[0].value: ",
             ),
         ];
         for (line, expected) in rows {

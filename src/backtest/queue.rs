@@ -83,7 +83,8 @@ pub struct QueuePlant {
     jobs: std::sync::Arc<[WorkloadJob]>,
     now: u64,
     started_at: Option<UnixMillis>,
-    /// The interval between metric exports. If it is shorter than a step, metrics are exported at every step.
+    /// The interval between metric exports. If it is shorter than one simulation step, metrics are exported
+    /// at every step.
     export_interval: Millis,
     waiting: VecDeque<WorkloadJob>,
     workers: Vec<PoolWorker>,
@@ -341,7 +342,7 @@ impl BacktestPlant for QueuePlant {
     fn step(&mut self, order: &PlantOrder, span: StepRange) -> Result<PlantAnswer, PlantFailure> {
         let Some(wanted) = ordered_slots(order, &self.target) else {
             let target = &self.target;
-            return Err(PlantFailure(format!("the order has no slot count for the queue's target {target}")));
+            return Err(PlantFailure(format!("the input to this simulation step has no slot count for the queue's target {target}")));
         };
         let begin = *self.started_at.get_or_insert(span.from);
         self.advance(span.now.since(begin).as_millis());

@@ -65,7 +65,7 @@ pub enum SettingsError {
     /// The root that was generated for the genesis is invalid.
     #[error(transparent)]
     Root(#[from] RootError),
-    /// The step does not divide the window length evenly.
+    /// The simulation step does not divide the window length evenly.
     #[error("a step of {step} does not divide the window of {window}: samples would straddle windows")]
     Step {
         /// The length of a step.
@@ -73,7 +73,8 @@ pub enum SettingsError {
         /// The length of a window.
         window: Millis,
     },
-    /// The grace period is zero, so a window would be reported before its last samples arrive.
+    /// The grace period for late samples is zero, so a window would be reported before its last samples
+    /// arrive.
     #[error(
         "the cycle's `grace` is zero, so a window would be reported before its last simulated samples \
              arrive; set it to at least 1ms"

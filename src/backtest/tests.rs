@@ -235,8 +235,8 @@ fn target_tracking_doubles_at_once_and_waits_before_it_shrinks() {
     assert!(most >= 8 && shrinks[1].0 >= 300_000, "{seen:?}");
 }
 
-/// Orders a backtest's commands one by one with the given consensus protocol. Returns a replica's command
-/// digests, plan digests and state root.
+/// Replays a backtest's commands one by one through the given consensus protocol. Returns one replica's
+/// command digests, plan digests and state root.
 fn replay_with_protocol(
     protocol: Protocol,
     recorded: &[Command],

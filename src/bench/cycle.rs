@@ -48,8 +48,8 @@ on_stale = "hold"
 verify_within = "5m"
 "#;
 
-/// How long before the close of a window its last sample is sent. This is early enough for the sample to
-/// arrive, and too short to affect the results.
+/// How long before the end of a window the benchmark sends that window's last sample. The margin is long
+/// enough for the sample to arrive in time, and too short to affect the measured latency.
 const BEFORE_CLOSE: Millis = Millis::new(20);
 
 /// The number of initial windows that are not measured, while a new cluster or one that just lost a replica
@@ -91,8 +91,8 @@ pub struct CycleBenchResults {
     pub window_ms: u64,
     /// How long a closed window waits for late samples. This is included in every latency.
     pub grace_ms: u64,
-    /// How long a quorum of reports waits for the remaining reports. This is included in every latency while
-    /// a replica is down.
+    /// How long the cluster waits for the remaining replicas' reports of a window once a quorum has reported
+    /// it. While a replica is down, every measured latency includes this wait.
     pub settle_ms: u64,
     /// The number of windows for which the agent applied no plan.
     pub missed: usize,
@@ -220,7 +220,7 @@ fn kill_last_replica(setting: &CycleBenchConfig, info: &ReadyInfo) -> Result<(),
         .ok_or(CycleBenchError::Kill(name))
 }
 
-/// The time at which each event was first received.
+/// The time at which the benchmark first received each event of each control cycle.
 #[derive(Debug, Default)]
 struct CycleEventTimes {
     sent: BTreeMap<WindowIndex, Instant>,

@@ -1,5 +1,5 @@
-//! Benchmarks the verification of evidence in the fold, for two contradicting statements and for proposals
-//! with invalid certificates of increasing size.
+//! Benchmarks the verification of evidence in the replicated state machine, for two contradicting statements
+//! and for proposals with invalid certificates of increasing size.
 
 use serde::Serialize;
 use std::fmt;
@@ -33,7 +33,7 @@ struct InvalidCertificateTimes {
 
 impl fmt::Display for EvidenceBenchResults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "verifying two conflicting statements: {} us", self.two_statements_us)?;
+        write!(f, "verifying two conflicting signed statements: {} us", self.two_statements_us)?;
         self.false_certificates.iter().try_for_each(
             |InvalidCertificateTimes { signatures, fold_us, offline_us }| {
                 write!(

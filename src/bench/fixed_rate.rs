@@ -25,9 +25,9 @@ use crate::{
 };
 use quorate_runtime::{clock, http::client::HttpClient};
 
-/// The maximum number of concurrent connections, which is slightly below the server's limit. Up to this limit
-/// there is one connection per 10 requests per second, so that no request is delayed by others that await
-/// their responses.
+/// The maximum number of concurrent connections, which is slightly below the server's limit. Below this
+/// maximum, the benchmark opens one connection for every 10 requests per second, so that no request has to
+/// wait for an earlier one's response.
 const MAX_CONNECTIONS: usize = 200;
 
 /// The results at one request rate.
@@ -136,8 +136,8 @@ struct RequestSchedule {
 }
 
 impl RequestSchedule {
-    /// Claims the next request, and returns its number and due time. Returns `None` once all requests are
-    /// claimed.
+    /// Reserves the next request for the caller to send, and returns the request's number and scheduled time.
+    /// Returns `None` once all requests are reserved.
     fn claim_next(&self) -> Option<(u64, Instant)> {
         let number = self.next.fetch_add(1, Relaxed);
         let after = self.interval.saturating_mul(u32::try_from(number).unwrap_or(u32::MAX));

@@ -44,9 +44,10 @@ use quorate_types::{CycleNumber, Digest, Envelope, Millis, SecretKey, TargetId, 
 
 const WINDOW: Millis = Millis::new(500);
 
-/// Settings appended to the fleet's policy file. The backlog never falls, so plans would be rolled back if
-/// their effect were evaluated. Short windows keep rounds short, and a short deadline limits how many empty
-/// windows the replica reports after a clock skip.
+/// Settings that are appended to the benchmark's policy file. They turn off the evaluation of each plan's
+/// effect, because the backlog never falls and every plan would be rolled back. Short windows keep the
+/// benchmark fast, and a short deadline limits how many empty windows the replica reports when the benchmark
+/// moves the clock forward.
 const SETTINGS: &str = r#"judged = false
 
 [cycle]
@@ -60,14 +61,15 @@ stale_after = "30s"
 longest_hold = "500ms"
 "#;
 
-/// The simulated time between rounds. It is the fastest pace that the targets' `plans_per_hour = 4` allows.
+/// The simulated time between two rounds, in each of which every target gets one plan. It is the shortest
+/// interval that the targets' `plans_per_hour = 4` allows.
 const ROUND_INTERVAL: Millis = Millis::from_secs(15 * 60);
 
-/// The margin between the time to which the wall clock is skipped ahead and the start of the next window. The
-/// replica treats the skip as a process suspension, which must not overlap that window.
+/// When the benchmark moves the wall clock forward, it stops this long before the start of a window. The
+/// replica treats the jump as a process suspension, which must not overlap that window.
 const SKIP_MARGIN: Millis = Millis::new(150);
 
-/// How long the driver waits for plans before it posts the backlog again.
+/// How long the benchmark waits for plans before it posts the backlog metrics again.
 const REPOST_AFTER: Duration = Duration::from_secs(5);
 
 const ROUND_TIMEOUT: Duration = Duration::from_secs(180);
@@ -93,7 +95,7 @@ pub struct HistoryBenchConfig {
     pub has_database: bool,
 }
 
-/// The process's memory after a round.
+/// The process's memory usage after a round in which every target got one more plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct HistoryBenchResults {
     /// The number of targets.
@@ -213,7 +215,8 @@ struct Driver {
     round: watch::Sender<RoundProgress>,
 }
 
-/// The replica's progress in the current round.
+/// The replica's progress in the current benchmark round, in which every target gets one plan and one
+/// receipt.
 #[derive(Default)]
 struct RoundProgress {
     derived: usize,

@@ -155,7 +155,7 @@ pub enum IngestBenchError {
 pub(crate) struct RequestBodies(Vec<(Vec<u8>, Vec<usize>)>);
 
 impl RequestBodies {
-    /// Builds requests that each have [`METRICS`] metrics with `points_per_metric` points.
+    /// Builds OTLP requests that each have [`METRICS`] metrics with `points_per_metric` points.
     pub(crate) fn new(points_per_metric: usize) -> Self {
         Self::from_requests((0..REQUESTS).map(|request| build_metrics_request(request, points_per_metric)))
     }
@@ -341,7 +341,7 @@ pub async fn serve_endpoint<E>(
         }
     };
     say(&EndpointAddress { url }).map_err(|_| IngestBenchError::Door {
-        what: "cannot write its address to standard output".to_owned(),
+        what: "cannot write its listening address to standard output".to_owned(),
     })?;
     let mut input = tokio::io::stdin();
     tokio::select! {

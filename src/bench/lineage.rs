@@ -19,8 +19,8 @@ use quorate_runtime::{
 
 const RECORDING: &[u8] = include_bytes!("../../examples/lineage/airflow-races.jsonl.gz");
 
-/// The number of database names under which the recorded events are replayed. The recorded events write to
-/// five tables.
+/// The number of different database names that are substituted into the recorded OpenLineage events when they
+/// are replayed. The events write to five tables per database.
 const DATABASES: usize = 200;
 
 /// The prefix that all run IDs in the recorded OpenLineage events share.
@@ -44,7 +44,7 @@ impl fmt::Display for LineageBenchResults {
         write!(
             f,
             "{events} events of {bytes_per_event} bytes, posted at {posted_per_second:.0} per second: \
-             {events_per_processor_second:.0} per CPU second, peak {} MB",
+                 {events_per_processor_second:.0} events per CPU second, peak memory {} MB",
             peak_bytes / 1_000_000
         )
     }

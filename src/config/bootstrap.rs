@@ -187,9 +187,9 @@ pub enum BootstrapError {
     Root(#[from] RootError),
 }
 
-/// Rejects a checkpoint interval that replicas can run with but that is too small for a new cluster.
-/// [`create_cluster`] does not call this function, because tests and experiments need checkpoints after a few
-/// blocks.
+/// Rejects a checkpoint interval below the minimum for a new cluster, although replicas can run with a
+/// smaller one. [`create_cluster`] does not call this function, because tests and experiments need
+/// checkpoints after a few blocks.
 ///
 /// # Errors
 /// Returns [`BootstrapError::Interval`] if the checkpoint interval is too small.

@@ -16,8 +16,9 @@ use quorate_documents::{
 };
 use quorate_types::TargetId;
 
-/// The minimum number of newly covered targets for a warning that a policy template has grown. The template
-/// must also cover at least twice as many targets as before. Operators can review fewer targets one by one.
+/// The minimum number of targets that a policy template must newly cover to cause a warning about its growth.
+/// The template must also cover at least twice as many targets as before. Smaller additions need no warning,
+/// because operators can review them one by one.
 const GROWTH_WARNING_MIN_TARGETS: usize = 10;
 
 /// A report of the targets that the policy templates of a genesis cover.
@@ -116,7 +117,7 @@ fn template_warnings(template: &Template, genesis: &Genesis) -> Vec<String> {
                     format_truncated_names(all)
                 )
             }
-            (_, targets) => format!("`except` excludes all {targets} targets that it matches"),
+            (_, targets) => format!("`except` excludes all {targets} targets that the `for_each` pattern matches"),
         };
         doubts.push(format!("policy {name} has no instances and does nothing: {why}"));
     }
@@ -166,7 +167,7 @@ fn overlap_warnings(genesis: &Genesis) -> Vec<String> {
         let policies = format_truncated_names(policies.iter().map(|index| &declared[*index].0.name));
         format!(
             "policies {policies} share {} of their targets ({}); a target gets one plan at a time, and \
-             the policies are tried in this order",
+                 the policies are tried in the order listed here",
             targets.len(),
             format_truncated_names(targets)
         )
@@ -177,7 +178,7 @@ fn overlap_warnings(genesis: &Genesis) -> Vec<String> {
 impl fmt::Display for TemplateCoverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { policy, instances, in_shadow, gained, lost } = self;
-        write!(f, "policy {policy}: instances: {instances}, in shadow: {in_shadow}")?;
+        write!(f, "policy {policy}: instances: {instances}, in shadow mode: {in_shadow}")?;
         let mut changes =
             [("new", gained), ("gone", lost)].into_iter().filter(|(_, targets)| !targets.is_empty());
         changes.try_for_each(|(word, targets)| {

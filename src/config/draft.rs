@@ -91,7 +91,8 @@ struct DraftParty {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct DraftKey {
-    /// The address of a replica or the name of an operator. An owner uses the name of its party instead.
+    /// The address if this is a replica's key, or the name if it is an operator's key. An owner's key is
+    /// identified by the name of its party (the organization that it belongs to) instead.
     #[serde(default)]
     name: String,
     key: Digest,
@@ -177,8 +178,9 @@ impl Draft {
     /// Returns the default rules version for a next root: the higher of `in_force` and the newest version
     /// that needs no agent upgrade.
     ///
-    /// A first root does not state its rules, so [`Self::of`] and [`Self::next`] assume the oldest. In the
-    /// first epoch, pass the rules of the genesis to this function and the result to [`Self::set_rules`].
+    /// A first root does not state its rules, so [`Self::from_root`] and [`Self::next_root`] assume the
+    /// oldest version. In the first epoch, pass the rules of the genesis to this function and the result to
+    /// [`Self::set_rules`].
     #[must_use]
     pub fn default_rules(in_force: Option<u32>) -> u32 {
         let known = (Rules::OLDEST.number()..=Rules::NEWEST.number()).filter_map(Rules::from_number);
@@ -186,13 +188,13 @@ impl Draft {
         compatible.map(Rules::number).fold(in_force.unwrap_or_default(), u32::max)
     }
 
-    /// Returns the number of the rules that the draft states, if any.
+    /// Returns the rules version that the draft specifies, if any.
     #[must_use]
     pub const fn rules(&self) -> Option<u32> {
         self.rules
     }
 
-    /// Sets the rules of the next epoch. [`Self::next`] refuses an unknown number.
+    /// Sets the rules version of the next epoch. [`Self::next_root`] rejects an unknown version.
     pub const fn set_rules(&mut self, number: u32) {
         self.rules = Some(number);
     }
@@ -323,8 +325,8 @@ impl Draft {
         Ok(PolicyFile::parse("the draft's policies", &text.policies)?.genesis(&GenesisDefaults::default())?)
     }
 
-    /// Returns whether the draft is for a successor root. Such a draft lists the current members without
-    /// proofs.
+    /// Returns whether the draft is for the next root of a running cluster. Such a draft lists the current
+    /// members' keys without proofs of possession.
     #[must_use]
     pub fn is_next(&self) -> bool {
         let keys = |party: &'_ DraftParty| {

@@ -94,8 +94,9 @@ impl PolicyDiff {
 }
 
 impl PolicyDiffEntry {
-    /// Splits the difference into a part that may be identical for many targets, and a line with the values
-    /// that are specific to this entry. This lets the diff show many targets with one line each.
+    /// Splits this entry into the changes that many targets may have in common, and one line with the values
+    /// that are specific to its target. The diff can then print the common changes once, and one line per
+    /// target.
     fn split(&self) -> (Self, String) {
         let mut common = self.clone();
         let mut line = format!("  {} {}", self.kind.sign(), self.name);

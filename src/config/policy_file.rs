@@ -48,7 +48,8 @@ pub struct PolicyFile {
     outline: Box<Genesis>,
     /// Whether the file has a `[cycle]` table.
     has_cycle_table: bool,
-    /// The timing parameters under rules 1, which have different defaults for omitted keys.
+    /// The timing parameters as rules version 1 interprets them. That version has different defaults for
+    /// omitted keys.
     rules_1_parameters: Box<Parameters>,
     targets: Vec<FileTarget>,
 }
@@ -71,8 +72,8 @@ pub struct GenesisDefaults {
     pub agents: BTreeMap<TargetId, PublicKey>,
     /// The owner of the targets that specify none.
     pub owner: Option<String>,
-    /// The rules to use if the file specifies none. For the genesis of an existing cluster, these are
-    /// rules 1.
+    /// The rules version to use if the policy file specifies none. Use version 1 when reading the genesis of
+    /// an existing cluster.
     pub rules: Rules,
 }
 
@@ -150,8 +151,8 @@ impl PolicyFile {
         agents.chain(self.policy_notes()).collect()
     }
 
-    /// Returns advisory notes about the policies, such as which only raise findings, and which are in shadow
-    /// mode and why.
+    /// Returns advisory notes about the policies, such as which policies only raise findings and never act,
+    /// and which are in shadow mode and why.
     pub fn policy_notes(&self) -> impl Iterator<Item = String> {
         let declared = self.outline.declared_policies();
         self.outline.declarations().filter_map(move |(policy, indices)| match &policy.action {
@@ -201,9 +202,9 @@ impl PolicyFile {
         })
     }
 
-    /// Builds the genesis, taking omitted timing parameters, owners and agent keys from `known`. A new target
-    /// in a table with `each` inherits the owner of the table's existing targets if they all share one, and
-    /// likewise their agent key.
+    /// Builds the genesis, taking omitted timing parameters, owners and agent keys from `known`. If a
+    /// `[[target]]` table lists several targets under `each`, a new target inherits the owner that all
+    /// existing targets of that table share, if there is one. The same applies to the agent key.
     ///
     /// # Errors
     /// Returns [`IncompleteTarget`] for the first target that has no owner or no agent key in either the file
@@ -331,8 +332,8 @@ fn check_cycle(
     }
 }
 
-/// The default window length. Ten seconds cover several exports of a fast engine, and are a sixth of the
-/// OpenTelemetry SDKs' default export interval.
+/// The default window length. Ten seconds is long enough for several metric exports from an engine that
+/// exports frequently. It is a sixth of the OpenTelemetry SDKs' default export interval.
 const DEFAULT_WINDOW: Millis = Millis::from_secs(10);
 
 /// Parses a flag that must be `true` or omitted. If it is set, returns `meaning` with the flag's location.
@@ -488,7 +489,8 @@ fn check_when(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<Conditi
         return Ok(condition);
     }
     if let (Some(_), Some(inactive)) = (&text.absent, &text.inactive) {
-        return Err(source.error(inactive.span(), "`inactive` already covers `absent`: use one of them"));
+        return Err(source.error(inactive.span(), "`inactive` already covers `absent`, because it also fires when samples stop: use only one of \
+             them"));
     }
     let key = if text.inactive.is_some() { "inactive" } else { "absent" };
     let silence = text.absent.as_ref().or(text.inactive.as_ref());
@@ -511,7 +513,7 @@ fn check_when(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<Conditi
                 ));
             }
             if let Some(hold) = &text.hold {
-                let message = format!("`{key}` already sets the duration; remove `for`");
+                let message = format!("`{key}` already sets how long the condition must last; remove `for`");
                 return Err(source.error(hold.span(), message));
             }
             let after_milli_intervals = check_intervals(key, absent, source)?;

@@ -112,8 +112,8 @@ fn write_target_group(lines: &mut PolicyTextWriter, targets: &[&Target]) {
     }
 }
 
-/// Returns the target's ID with label values replaced by `{label}` placeholders, and the keys of the row that
-/// fills them in.
+/// Returns the target's ID with its label values replaced by `{label}` placeholders, and the key-value pairs
+/// of the `each` row that supplies those values.
 fn split_id_pattern_and_row(target: &Target) -> (String, Vec<String>) {
     let (mut labels, mut keys) = (target.labels.clone(), Vec::new());
     let mut parts: Vec<String> = target.id.as_str().split('/').map(str::to_owned).collect();

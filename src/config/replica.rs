@@ -57,8 +57,8 @@ pub struct ReplicaConfig {
     pub database_url_file: Option<PathBuf>,
     /// The number of days for which the database retains windows.
     pub database_keep_days: NonZeroU32,
-    /// The database size in GB above which the oldest days are dropped early. The default depends on the
-    /// cluster's rules.
+    /// The database size in GB above which the oldest days of data are deleted before their retention period
+    /// ends. The default depends on the cluster's rules version.
     pub database_max_gb: Option<NonZeroU32>,
     /// The number of committed blocks by which the database may lag before this replica stops signing plans.
     pub database_lag_max_blocks: NonZeroU64,
@@ -135,7 +135,8 @@ pub struct ReplicaFlags {
     /// Number of days for which the database retains windows; at least 1
     #[arg(long, env = "QUORATE_DATABASE_KEEP_DAYS", value_name = "DAYS")]
     pub database_keep_days: Option<NonZeroU32>,
-    /// Drop the oldest days early to keep the database below this size [default: 15; no limit under rules 1]
+    /// Maximum database size in GB; above it, the oldest days of data are deleted early [default: 15; no
+    /// limit under rules version 1]
     #[arg(long, env = "QUORATE_DATABASE_MAX_GB", value_name = "GB")]
     pub database_max_gb: Option<NonZeroU32>,
     /// Stop signing plans when the database lags by more than this number of committed blocks

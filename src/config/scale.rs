@@ -7,8 +7,8 @@ use quorate_documents::{
 };
 use quorate_types::Millis;
 
-/// The minimum scaled grace period, unless the window is shorter. Real exporters, relays and disks do not
-/// speed up with the replay.
+/// The lower bound on a window's grace period for late samples when a replay scales it down, unless the
+/// scaled window is shorter. Real exporters, relays and disks do not speed up with the replay.
 const MIN_GRACE: Millis = Millis::new(500);
 /// The lower bound on the `settle` time (a wait for more reports) when a replay scales it down. Reports from
 /// a busy machine do not arrive sooner in a replay.
@@ -19,7 +19,8 @@ const MIN_DEADLINE: Millis = Millis::new(3000);
 /// The lower bound on `activation_limit` when a replay scales it down. Certificates do not form faster in a
 /// replay.
 const MIN_ACTIVATION_LIMIT: Millis = Millis::new(5000);
-/// The minimum scaled `stale_after`. Agents still poll over real networks.
+/// The lower bound on `stale_after` (how long an agent treats a head as current) when a replay scales it
+/// down. Agents poll over real networks, which do not speed up with the replay.
 const MIN_STALE_AFTER: Millis = Millis::new(5000);
 /// The minimum of any scaled duration that was not zero.
 const MIN_DURATION: Millis = Millis::new(1);

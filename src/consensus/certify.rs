@@ -40,13 +40,13 @@ use quorate_types::{
 /// [`EndorsementCollector::set_documents_per_cycle`].
 const MIN_CAPACITY: usize = 512;
 
-/// The maximum number of documents per target, shard or policy for which endorsements are collected at once.
-/// Few are needed, because a plan expires within two or three cycles and each head supersedes the previous
-/// one.
+/// The maximum number of documents per target, shard or policy for which signatures are collected at once. A
+/// small limit is enough, because a plan expires within two or three control cycles and each head supersedes
+/// the previous one.
 const MAX_OPEN_PER_NAME: usize = 16;
 
-/// How many endorsements with no matching local document are remembered per peer, so that each is reported
-/// only once.
+/// The number of endorsements (signatures on documents) remembered per peer that match no document derived by
+/// this replica. They are remembered so that each is reported only once.
 pub const MAX_UNMATCHED_PER_PEER: usize = 256;
 
 /// The maximum number of documents per peer for which equivocation (endorsing two different digests) is
@@ -81,7 +81,8 @@ pub enum SubjectKind {
 }
 
 impl SubjectKind {
-    /// Returns whether documents of this kind can only be derived in the control cycle given by their number.
+    /// Returns whether the sequence number of this kind of document is a control cycle, so that the document
+    /// can be derived only in that cycle.
     const fn is_per_cycle(self) -> bool {
         match self {
             Self::Plan | Self::Advice => true,
@@ -174,10 +175,12 @@ pub enum EndorsementError {
         signer: ReplicaIndex,
     },
     /// The subject's name exceeds the length limit.
-    #[error("{0} sent an endorsement with a name longer than {MAX_SUBJECT_NAME_BYTES} bytes")]
+    #[error("{0} sent an endorsement (a signature for a certificate) whose subject name is longer than \
+         {MAX_SUBJECT_NAME_BYTES} bytes")]
     NameTooLong(ReplicaIndex),
     /// The subject refers to a target or shard that does not exist in the cluster.
-    #[error("{0} sent an endorsement of a target or shard that this cluster does not have")]
+    #[error("{0} sent an endorsement (a signature for a certificate) for a target or shard that this cluster \
+         does not have")]
     UnknownSubject(ReplicaIndex),
     /// A signature is invalid: either the one over the subject and digest, or the one over a document whose
     /// digest matches the local document.
@@ -192,8 +195,8 @@ struct OpenSubject {
     digest: Digest,
     signatures: BTreeMap<ReplicaIndex, Signature>,
     contradicted_by: BTreeMap<ReplicaIndex, Digest>,
-    /// The first endorsement from each peer, whose signature over the subject and digest has been verified.
-    /// Boxed, because a map node reserves space for eleven values.
+    /// The first endorsement from each peer. Its signature over the document's identifier and digest has been
+    /// verified. The values are boxed because each map node reserves space for eleven of them.
     first_endorsements: BTreeMap<ReplicaIndex, Box<Endorsement>>,
     certified: bool,
 }
@@ -251,7 +254,8 @@ impl EndorsementCollector {
         }
     }
 
-    /// Sets the capacity to hold two control cycles, each with `documents` documents per kind.
+    /// Sets the capacity so that the collector can hold the documents of two control cycles, if each cycle
+    /// produces `documents` documents of each kind.
     pub fn set_documents_per_cycle(&mut self, documents: usize) {
         self.capacity = MIN_CAPACITY.max(2 * documents);
     }
@@ -395,8 +399,8 @@ impl EndorsementCollector {
         Ok(Vec::new())
     }
 
-    /// Buffers an early endorsement. If the buffer is full, drops the one furthest in the future (rule
-    /// CERT-3).
+    /// Buffers an endorsement that arrived before this replica derived its document. If the buffer is full,
+    /// drops the endorsement with the highest sequence number (rule CERT-3).
     fn buffer_early(&mut self, endorsement: Endorsement) {
         let early = self.early.entry((endorsement.signer, endorsement.subject.kind)).or_default();
         early.insert(endorsement.subject.clone(), endorsement);
@@ -423,7 +427,8 @@ impl EndorsementCollector {
         unfounded.into_iter().filter_map(|endorsement| self.report_unmatched(endorsement)).collect()
     }
 
-    /// Resets the collector after the state was replaced with the state at the end of `cycle` (rule CERT-6).
+    /// Resets the collector after the replica's state was replaced with a checkpoint of the state at the end
+    /// of `cycle` (rule CERT-6).
     pub fn reset_to_cycle(&mut self, cycle: u64) {
         // Past heads are not derived again, and future ones are superseded within a slot.
         let decided = |(subject, _): &(EndorsementSubject, OpenSubject)| subject.kind.is_per_cycle();
@@ -441,8 +446,8 @@ impl EndorsementCollector {
         }
     }
 
-    /// Records that the documents derived up to `cycle` are unknown, and drops buffered endorsements of them
-    /// (rule CERT-6).
+    /// Records that this replica no longer has a record of which documents it derived up to `cycle`, and
+    /// drops the buffered endorsements for those cycles (rule CERT-6).
     fn forget_through_cycle(&mut self, cycle: u64) {
         if cycle <= self.forgotten_cycle {
             return;
@@ -492,7 +497,8 @@ impl EndorsementCollector {
         }
     }
 
-    /// Frees memory after a cycle with many documents, once they are certified or have expired.
+    /// Stops tracking the oldest documents of this kind once they are certified or have expired. This frees
+    /// memory after a control cycle with many documents.
     fn shrink(&mut self, kind: SubjectKind) {
         while self.open_of_kind[kind as usize] > MIN_CAPACITY
             && let Some((oldest, open)) = self.oldest(kind)
@@ -503,8 +509,9 @@ impl EndorsementCollector {
         }
     }
 
-    /// Stops collecting endorsements for a document. A removed plan cannot be distinguished from one that was
-    /// never derived, so later endorsements of plans up to its cycle are ignored (rule CERT-6).
+    /// Stops collecting endorsements for a document. A plan that was removed from the collector looks the
+    /// same as one that was never derived, so later endorsements of plans up to that plan's cycle are ignored
+    /// (rule CERT-6).
     fn close(&mut self, subject: EndorsementSubject) {
         self.open.remove(&subject);
         let EndorsementSubject { kind, number, of } = subject;
@@ -520,8 +527,9 @@ impl EndorsementCollector {
         }
     }
 
-    /// Reports an endorsement that matches no local document, once (rule CERT-5). Its document signature
-    /// cannot be checked without the document, but it arrived on the signer's own connection.
+    /// Reports an endorsement that matches no locally derived document, unless it was already reported (rule
+    /// CERT-5). The signature cannot be verified without the document, but the endorsement arrived on the
+    /// signer's authenticated connection.
     fn report_unmatched(&mut self, endorsement: Endorsement) -> Option<Certification> {
         let Endorsement { subject, signer, digest, .. } = endorsement.clone();
         let reported = self.reported_unmatched.entry(signer).or_default();
@@ -548,8 +556,9 @@ impl EndorsementCollector {
         open.chain(early).chain(reported).sum()
     }
 
-    /// Returns the largest number of endorsements stored for any one peer, either buffered as early or
-    /// remembered as unmatched.
+    /// Returns the largest number of endorsements of one type that are stored for any one peer. The two types
+    /// are endorsements that arrived before their document was derived, and those that match no local
+    /// document.
     #[must_use]
     pub fn max_stored_per_peer(&self) -> usize {
         let of_peer =
@@ -799,8 +808,9 @@ mod tests {
         );
     }
 
-    /// Sends replica 0 an endorsement of each body from replica 1, and returns the proven offenders. If
-    /// `knows` is set, replica 0 derives the document first.
+    /// Sends replica 0 an endorsement from replica 1 for each document body in `bodies`, and returns the
+    /// replicas that are proven to have equivocated. If `knows` is true, replica 0 first derives the document
+    /// itself.
     fn proven_offenders(knows: bool, bodies: &[&[u8]]) -> Vec<ReplicaIndex> {
         let mut collector = EndorsementCollector::new(committee(), ReplicaIndex::new(0));
         if knows {

@@ -9,8 +9,8 @@ pub const MAX_COMMAND_BYTES: usize = 3 * 1024 * 1024;
 /// maximum frame size.
 pub const MAX_BLOCK_BYTES: usize = 6 * 1024 * 1024;
 
-/// The floor of a leader's block size limit while views fail, and the amount by which each commit raises the
-/// limit (rule CONS-D3).
+/// The lowest value to which a leader's block size limit can shrink while views fail. Each commit raises the
+/// limit by the same number of bytes (rule CONS-D3).
 pub const MIN_BLOCK_SIZE_LIMIT: usize = 64 * 1024;
 
 /// The maximum number of commands in one block. Beyond it, latency grows faster than throughput.
@@ -24,12 +24,12 @@ pub const MAX_PENDING_COMMANDS: usize = 16_384;
 /// to all the commands that one peer forwards.
 pub const MAX_PENDING_BYTES: usize = 32 * 1024 * 1024;
 
-/// The maximum number of pending ordinary commands per submitter. It is one full block, so the submitter's
-/// later commands wait behind at most one block.
+/// The maximum number of pending non-urgent client commands per submitter. It equals one full block, so the
+/// submitter's later commands wait behind at most one block.
 pub const MAX_ORDINARY_COMMANDS: usize = MAX_BLOCK_COMMANDS;
 
-/// The maximum bytes of pending ordinary commands per submitter. It is one full block, so the submitter's
-/// later commands wait behind at most one block.
+/// The maximum total size of the pending non-urgent client commands per submitter. It equals one full block,
+/// so the submitter's later commands wait behind at most one block.
 pub const MAX_ORDINARY_BYTES: usize = MAX_BLOCK_BYTES;
 
 /// The maximum number of pending urgent commands per submitter. It is small because urgent commands come from
@@ -42,7 +42,7 @@ pub const MAX_URGENT_BYTES: usize = 1024 * 1024;
 /// The minimum number of committed commands that are remembered for deduplication.
 ///
 /// It covers half a second at peak load, while duplicates arrive within milliseconds. A later duplicate is
-/// ordered twice, and the fold rejects the second copy.
+/// ordered twice, and the replicated state machine rejects the second copy.
 pub const REMEMBERED_COMMANDS: usize = 100_000;
 
 /// The number of blocks for which a committed command is remembered for deduplication. That is about 15
@@ -72,8 +72,8 @@ pub const COMMITTED_BYTES_IN_MEMORY: usize = MAX_FETCHED_BYTES;
 /// certificate's chain are dropped.
 pub const MAX_TREE_BLOCKS: usize = 1_024;
 
-/// The bytes of certified but uncommitted blocks at which a HotStuff leader switches to empty blocks. It is
-/// one block more than a full pipeline.
+/// The total size of certified but uncommitted blocks at which a HotStuff leader starts to propose empty
+/// blocks. It is one maximum-size block more than the pipeline holds in normal operation.
 pub const MAX_UNCOMMITTED_BYTES: usize = 4 * MAX_BLOCK_BYTES;
 
 /// The maximum number of blocks in one fetch response.
@@ -100,8 +100,8 @@ pub const MAX_FETCH_DOUBLINGS: u32 = 3;
 /// The minimum interval between responses to one peer's block requests.
 pub const FETCH_ANSWER_INTERVAL: Millis = Millis::new(5);
 
-/// The rate limit on fetch responses to one peer, in bytes per millisecond. At about 60 MiB/s per peer, it
-/// exceeds the link's bandwidth and uses a small part of one CPU core.
+/// The rate limit on block fetch responses to one peer, in bytes per millisecond. It is about 60 MiB/s, which
+/// is more than a typical link carries. Serving at this rate uses a small part of one CPU core.
 pub const FETCH_ANSWER_BYTES_PER_MS: usize = 64 * 1024;
 
 /// The minimum interval between responses to one peer's stale messages.
@@ -122,8 +122,8 @@ pub const MAX_GOSSIP_BYTES: usize = 1024 * 1024;
 /// retried separately.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 256 * 1024;
 
-/// The maximum size of a snapshot in bytes. A state this large can no longer be transferred or loaded within
-/// one checkpoint interval, but it still fits in memory.
+/// The maximum size of a snapshot in bytes. A snapshot of this size still fits in memory, but already takes
+/// longer than one checkpoint interval to transfer or load.
 pub const MAX_SNAPSHOT_BYTES: u64 = 1024 * 1024 * 1024;
 
 /// The maximum number of chunks in a snapshot: the maximum snapshot size divided by the chunk size.
@@ -165,8 +165,8 @@ pub const MAX_SENT_CHUNKS: usize = 64;
 /// votes on the same link by a few milliseconds.
 pub const MAX_SENT_CHUNKS_BYTES: usize = 1024 * 1024;
 
-/// The burst allowance for one peer's chunk requests: how far it may run ahead of its rate limit. It covers
-/// about four responses.
+/// The burst allowance for one peer's snapshot chunk requests, as the time by which the peer may run ahead of
+/// its rate limit. It covers about four responses.
 pub const CHUNK_CREDIT: Millis = Millis::new(64);
 
 /// How long a chunk request waits for a response before it tries the next peer.

@@ -78,7 +78,8 @@ pub struct LocalCommittee {
     cores: Vec<Core>,
     /// The messages in flight to each replica, ordered by arrival time.
     queues: Vec<BTreeMap<(Millis, u64), InFlightMessage>>,
-    /// For each replica, its committed blocks in order and how many of them the caller has taken.
+    /// For each replica, its committed blocks in order, and how many of them [`Self::take_committed`] has
+    /// already returned.
     committed: Vec<(Vec<CommittedBlock>, usize)>,
     behaviours: Vec<LocalReplicaBehaviour>,
     traffic: TrafficTotals,
@@ -150,7 +151,7 @@ impl LocalCommittee {
         self.behaviours[replica.as_usize()] = behaviour;
     }
 
-    /// Makes all replicas apply `caution`, which shortens how long they wait for certain leaders.
+    /// Passes a request to shorten the view timeouts of certain leaders (`caution`) to all replicas.
     pub fn set_timer_adjustment(&mut self, caution: &TimerAdjustment) {
         for core in &mut self.cores {
             // Only messages and commands can be rejected.

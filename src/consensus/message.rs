@@ -65,7 +65,8 @@ pub enum Message {
 pub struct Proposal {
     /// The proposed block. Its view is the proposal's view.
     pub block: Arc<Block>,
-    /// The previous view's timeout certificate, if the block's justification is older than that view.
+    /// The previous view's timeout certificate. Present if the quorum certificate in the block is from an
+    /// earlier view than that.
     pub entry: Option<TimeoutCertificate>,
     /// The proposer's signature over the view, the block and the digest of the certificates' bytes.
     pub signature: Signature,
@@ -113,7 +114,8 @@ pub struct Timeout {
     pub view: View,
     /// The sender's highest QC. The signature covers only its view.
     pub high_qc: QuorumCertificate,
-    /// The TC with which the sender entered the view, or `None` if it entered with its highest QC.
+    /// The timeout certificate with which the sender entered the view, or `None` if it entered with its
+    /// highest quorum certificate.
     pub entry: Option<TimeoutCertificate>,
     /// The replica that timed out.
     pub sender: ReplicaIndex,
@@ -181,7 +183,8 @@ pub enum CatchUpRequest {
 pub struct GoneResponse {
     /// A copy of the request that this responds to.
     pub asked: CatchUpRequest,
-    /// The responder's newest certified checkpoint, which is above the requested data.
+    /// The responder's newest certified checkpoint, whose height is above that of the deleted blocks or
+    /// snapshot.
     pub checkpoint: StableCheckpoint,
 }
 

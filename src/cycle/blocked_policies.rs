@@ -13,10 +13,11 @@ use quorate_knowledge::fold::ReplicatedState;
 use quorate_monitor::{Catalog, MissingValueDiagnosis};
 use quorate_plan::{HoldReason, MAX_CONSECUTIVE_FAILURES, PlanningReport, PolicyReport};
 
-/// The reason label ([`BlockedPolicy::by`]) for a policy that has never read a value.
+/// The reason label ([`BlockedPolicy::by`]) for a policy that cannot act because its metric has never had a
+/// value.
 pub const NEVER_SEEN: &str = "never_seen";
-/// The reason label ([`BlockedPolicy::by`]) for a policy whose metric arrives in a form that it can never
-/// read.
+/// The reason label ([`BlockedPolicy::by`]) for a policy whose metric is received, but in a form from which
+/// the policy cannot compute its value.
 pub const UNUSABLE: &str = "unusable_series";
 /// The reason label ([`BlockedPolicy::by`]) for a policy whose input value is unknown, or is known only as a
 /// range that is too wide to evaluate.
@@ -103,8 +104,9 @@ pub fn repeatedly_failing_policies(state: &ReplicatedState) -> impl Iterator<Ite
     )
 }
 
-/// For a policy that has never read a value, replaces the generic description with one of the samples that
-/// did arrive. `readings` are the indicator values of the newest closed window.
+/// Improves the `detail` text of a policy that is blocked because its metric has never had a value. The new
+/// text describes which samples, if any, this replica has received. `readings` are the merged metric values
+/// of the newest closed window.
 fn explain_missing_series(
     mut status: BlockedPolicy,
     genesis: &Genesis,
@@ -142,8 +144,8 @@ fn explain_missing_series(
     status
 }
 
-/// Lists the policies whose current reading is inconclusive, and those whose threshold cannot be evaluated
-/// with the histogram's bucket boundaries.
+/// Lists the policies that cannot determine whether their condition holds, either because their metric's
+/// value is inconclusive or because their threshold lies inside a histogram bucket.
 fn undecided_policies(
     genesis: &Genesis,
     visibility: &TelemetryProblemTracker,
@@ -156,7 +158,8 @@ fn undecided_policies(
                 "its reading is unknown, because samples of its source may be missing or reach too few replicas"
                     .to_owned()
             }
-            UndecidedReason::Range(value) => format!("its reading is the range {value}, which is too wide to evaluate the condition"),
+            UndecidedReason::Range(value) => format!("its reading is known only to lie in the range {value}, which is too wide to evaluate the \
+                 condition"),
         };
         status(policy, UNDECIDED, detail)
     });

@@ -12,20 +12,23 @@ use quorate_knowledge::{
 };
 use quorate_types::{ConductCounts, WindowIndex};
 
-/// The conduct counts that the control cycle adds to those from consensus.
+/// The counters about peers' behaviour that the control cycle tracks. They are added to the counters that
+/// consensus tracks.
 #[derive(Debug, Default)]
 pub(crate) struct LocalConductCounts {
-    /// The last conduct totals that this replica signed before this process started. `None` until they are
-    /// first looked up.
+    /// The counters about peers' behaviour that this replica last signed before this process started. `None`
+    /// until they have been loaded from the signing records.
     before_start: Option<ConductCounts>,
-    /// The counts for peers' endorsements since this process started.
+    /// The counters about the endorsements (signatures on plans and heads) that peers have sent since this
+    /// process started.
     pub(crate) endorsements: ConductCounts,
 }
 
 impl Cycle {
-    /// Signs and submits this replica's conduct statement for a window, at most once. `observed` holds the
-    /// counts from consensus since the process started. Call it before reporting the window, so that the
-    /// statement is already logged when the window closes.
+    /// Signs this replica's counters about its peers' conduct and submits them to consensus, at most once per
+    /// window. `observed` holds the counters that consensus has collected since the process started. Call
+    /// this before submitting the window's report, so that the counters are already logged when the window
+    /// closes.
     pub fn submit_conduct_statement(&mut self, window: WindowIndex, observed: &ConductCounts) {
         let newest = self.signing_records.newest_conduct();
         let has_peers = self.committee.size().replicas() > 1;

@@ -30,10 +30,12 @@ pub enum EpochEndProof {
     Certified {
         /// The checkpoint with the epoch's last height and its state.
         last: Box<StableCheckpoint>,
-        /// The snapshot chunk that holds the next root, with its inclusion proof for that state.
+        /// The chunk of the epoch's final snapshot that holds the next root, with a Merkle proof that it
+        /// belongs to that snapshot.
         next: ProvenChunk,
     },
-    /// The quorum was lost, and a recovery root defines where the next epoch starts.
+    /// The epoch lost its quorum, so the owners signed a recovery root, which names the state from which the
+    /// next epoch starts.
     Lost {
         /// The envelope of the recovery root.
         next: Vec<u8>,
@@ -51,11 +53,12 @@ pub enum EndingError {
         /// The reason why the certificate is invalid.
         error: ConsensusVerifyError,
     },
-    /// The proof is for a different state, or for a state in which the epoch continues.
+    /// The snapshot chunk in the proof does not belong to the certified state, or that state does not end the
+    /// epoch.
     #[error("the certified state does not end the epoch")]
     NotAnEnd,
-    /// Too few signers remain in the next committee, so the state could be lost with the departing replicas
-    /// (rule CONS-E2).
+    /// Too few signers of the epoch's final checkpoint remain in the next committee, so the final state could
+    /// be lost with the departing replicas (rule CONS-E2).
     #[error("too few signers of epoch {0}'s final checkpoint remain in the next committee")]
     NoHeirs(Epoch),
     /// The next root is not a valid successor of the current root.
@@ -69,7 +72,8 @@ pub enum EndingError {
         /// The unsupported rules version.
         rules: u32,
     },
-    /// A recovery root would undo blocks of an epoch that this replica has not closed.
+    /// A recovery root (signed by the owners after a loss of quorum) would discard blocks that this replica
+    /// has committed, and its operator has not closed the epoch to allow that.
     #[error(
         "refused a recovery root that would roll epoch {epoch} back from height {committed} to {to}. \
              If the owners want that, stop this replica, run `quorate cluster close` and start it again. \
@@ -96,8 +100,8 @@ impl Cycle {
 }
 
 impl EpochEndProof {
-    /// Extracts the proof from a checkpoint record. Returns `None` unless that checkpoint ends its epoch. The
-    /// checkpoint that an epoch starts from also gives `None`.
+    /// Extracts the end-of-epoch proof from a checkpoint record. Returns `None` unless the record holds the
+    /// final checkpoint of its epoch, so an epoch's initial checkpoint gives `None` too.
     #[must_use]
     pub fn from_checkpoint_record(base: &CheckpointRecord) -> Option<Self> {
         if base.checkpoint.checkpoint().view == View::ZERO {
@@ -116,8 +120,8 @@ impl EpochEndProof {
         encode_end_chunk(next)
     }
 
-    /// Returns the envelope of the next root in this chunk, exactly as it was committed. Returns `None` for
-    /// any other chunk.
+    /// Decodes the first chunk of an epoch's final snapshot, and returns the next root's envelope exactly as
+    /// it was committed. Returns `None` for any other chunk.
     #[must_use]
     pub fn decode_next_root_chunk(mut chunk: &[u8]) -> Option<Vec<u8>> {
         take_next_root(&mut chunk).ok().flatten()

@@ -26,7 +26,8 @@ pub struct EpochChain {
 pub struct EpochProgress {
     /// The replica's newest committed height.
     pub height: Height,
-    /// Whether the replica has closed the epoch (rule CONS-E4).
+    /// Whether the replica has closed the epoch, that is, stopped taking part in it so that a recovery root
+    /// can end it (rule CONS-E4).
     pub is_closed: bool,
 }
 
@@ -114,19 +115,19 @@ impl EpochChain {
         keys
     }
 
-    /// Returns how many members must have entered the newest epoch before a departed replica may stop. Until
-    /// then, that replica may hold the only certificate of the previous epoch's end.
+    /// Returns how many members must have entered the newest epoch before a replica that left the committee
+    /// may shut down. Until then, that replica may hold the only certificate of the previous epoch's end.
     ///
-    /// Any set of this size intersects every quorum. Requiring a full quorum could deadlock, because a
-    /// successor may be waiting for the departing replica's address.
+    /// The number is just large enough to intersect every quorum. Requiring a full quorum could deadlock,
+    /// because a new replica may be waiting to take over the departing replica's network address.
     #[must_use]
     pub fn members_needed_to_leave(&self) -> usize {
         let size = self.roots.newest().committee().size();
         size.replicas() - size.quorum() + 1
     }
 
-    /// Returns how many peers must have seen a replica in the newest epoch (f + 1) to prove that it has run
-    /// before. If such a replica has no journal, the journal was lost.
+    /// Returns f + 1: the number of peers that must have seen a replica in the newest epoch to prove that the
+    /// replica has run before. If such a replica has no journal, the journal was lost.
     #[must_use]
     pub fn peers_needed_to_prove_journal_loss(&self) -> usize {
         self.roots.newest().committee().size().one_honest()

@@ -11,12 +11,12 @@ use quorate_documents::{genesis::Parameters, policy::PolicyMode};
 use quorate_knowledge::{fold::ReplicatedState, log::change::MergedWindow};
 use quorate_types::{CycleNumber, Millis, SourceId, TargetId, UnixMillis, WindowIndex};
 
-/// How far the newest closed window may lag, in addition to three window lengths. With a larger lag, the
-/// health level is [`HealthLevel::Holding`].
+/// The fixed part of the limit on the age of the newest closed window. The limit is this value plus three
+/// window lengths. Beyond it, the health level is [`HealthLevel::Holding`].
 const MAX_LAG: Millis = Millis::from_secs(30);
 
-/// The number of windows after startup during which telemetry is not assessed. The sources that relays
-/// forward are unknown until then.
+/// The number of windows after startup during which missing telemetry is not reported as a health problem.
+/// Until then, the replica may not know all sources that its relays forward.
 const SETTLING_WINDOWS: u64 = 4;
 
 /// The maximum number of targets whose problems are listed individually. One agent may serve thousands, and
@@ -30,21 +30,22 @@ pub enum HealthLevel {
     Full,
     /// The loop runs despite a problem.
     Degraded,
-    /// The loop runs, but no series arrive, or too few replicas receive a source.
+    /// The control loop runs but lacks telemetry: no series arrive, or too few replicas receive the samples
+    /// of some source.
     Blind,
     /// The control loop certifies no new plans or heads.
     Holding,
 }
 
-/// A replica's observations, before any threshold is applied.
+/// The raw facts from which a replica computes its health level.
 #[derive(Clone, Debug, Default)]
 pub struct HealthInputs<'a> {
-    /// The reasons why the replica is not ready. Each entry names an unmet requirement, and states whether it
-    /// prevents certification.
+    /// The reasons why the replica is not ready. Each entry is the name of a failed readiness check, and
+    /// whether that failure keeps plans and heads from being certified.
     pub not_ready: Vec<(&'a str, bool)>,
     /// The agreed time.
     pub now: UnixMillis,
-    /// How far closed windows lag behind. See [`WindowProgress::lag`].
+    /// How far the newest closed window lags behind the current time. See [`WindowProgress::lag`].
     pub window_lag: Millis,
     /// The time since which all closed windows were empty. See [`WindowProgress::without_series_since`].
     pub without_series_since: Option<UnixMillis>,
@@ -55,14 +56,15 @@ pub struct HealthInputs<'a> {
     pub unreachable_peers: Vec<&'a str>,
     /// The peers that are connected but do not vote.
     pub peers_not_voting: Vec<&'a str>,
-    /// The targets with a silent agent or an overdue receipt.
+    /// The targets that plans may not reach, for example because the agent is not responding or a receipt is
+    /// overdue.
     pub unserved_targets: Vec<UnservedTarget<'a>>,
     /// The sources whose samples may have been lost, each with the reason. For them, a lack of samples does
     /// not prove that the source is silent.
     pub unknown_sources: Vec<(&'a SourceId, &'a str)>,
-    /// The replicas that lack a source which the others receive.
+    /// The replicas that receive no telemetry from a source that the other replicas do receive.
     pub replicas_without_telemetry: Vec<&'a str>,
-    /// Whether some source reaches too few replicas to produce a reading.
+    /// Whether some source's telemetry reaches too few replicas for them to agree on its values.
     pub has_unreadable_source: bool,
     /// The name and reason label (`by`) of each [`BlockedPolicy`](crate::blocked_policies::BlockedPolicy).
     pub blocked_policies: Vec<(&'a str, &'a str)>,
@@ -70,7 +72,8 @@ pub struct HealthInputs<'a> {
     pub failing_collectors: Vec<&'a str>,
 }
 
-/// A target whose agent is silent, cannot change it, or has an overdue receipt.
+/// A target with a problem: its agent is not contacting the replicas, the target cannot be changed, or a
+/// receipt for its plan is overdue.
 #[derive(Clone, Copy, Debug)]
 pub struct UnservedTarget<'a> {
     /// The target's name.
@@ -95,7 +98,7 @@ pub enum TargetFault {
 }
 
 impl TargetFault {
-    /// Returns the most significant of the faults that apply, if any.
+    /// Returns the most serious of the given faults of a target, or `None` if all flags are false.
     #[must_use]
     pub fn from_flags(is_unreadable: bool, is_contested: bool, is_backing_off: bool) -> Option<Self> {
         let faults = [
@@ -107,8 +110,8 @@ impl TargetFault {
     }
 }
 
-/// Returns whether the target at index `index` needs an agent. If it does, it is a health problem that no
-/// agent has ever served it. A target that is stopped or in shadow mode needs none.
+/// Returns whether the target at `index` should have an agent, so that the lack of one is a health problem. A
+/// target that is stopped or in shadow mode needs no agent.
 #[must_use]
 pub fn needs_agent(state: &ReplicatedState, index: usize) -> bool {
     state.operations().target(index).is_some_and(|permit| !permit.is_stopped())
@@ -120,7 +123,7 @@ pub fn needs_agent(state: &ReplicatedState, index: usize) -> bool {
 pub enum HealthProblem<'a> {
     /// The replica is not ready. Carries the unmet requirement.
     NotReady(&'a str),
-    /// Closed windows lag too far behind. Carries the age of the newest one.
+    /// The newest closed window is too old. Carries its age.
     StaleWindows(Millis),
     /// No window has had series since this time.
     NoSeries(UnixMillis),
@@ -142,7 +145,7 @@ pub enum HealthProblem<'a> {
     HaltedPolicies(Vec<&'a str>),
     /// Samples from these sources may be missing. The first field is the cause.
     UnknownSources(&'a str, Vec<&'a SourceId>),
-    /// This replica lacks a source that the others receive.
+    /// This replica receives no telemetry from a source that the other replicas do receive.
     ReplicaWithoutTelemetry(&'a str),
     /// These policies cannot detect their symptoms with the data that arrives.
     BlindPolicies(Vec<&'a str>),
@@ -151,7 +154,7 @@ pub enum HealthProblem<'a> {
 }
 
 impl<'a> HealthInputs<'a> {
-    /// Returns the level, and the problems in the order in which the status lists them.
+    /// Returns the health level, and the health problems in the order in which the status output lists them.
     #[must_use]
     pub fn assess(&self, parameters: &Parameters) -> (HealthLevel, Vec<HealthProblem<'a>>) {
         let is_stale = self.window_lag > parameters.window.times(3).plus(MAX_LAG);
@@ -211,7 +214,8 @@ impl<'a> HealthInputs<'a> {
     }
 }
 
-/// The progress of agreed time and windows since the replica or its epoch started.
+/// A tracker of how promptly windows have closed, and whether they contained series, since the replica or its
+/// epoch started.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WindowProgress {
     /// The first agreed time that was recorded, or zero if there is none yet.
@@ -250,8 +254,8 @@ impl WindowProgress {
             && agreed >= self.started_at.plus(parameters.window.times(SETTLING_WINDOWS))
     }
 
-    /// Returns how far closed windows lag behind. `now` must come from the replica's own clock, because
-    /// agreed time stops without a quorum.
+    /// Returns how far the newest closed window lags behind the current time. `now` must come from the
+    /// replica's own clock, because the cluster's agreed time stops without a quorum.
     #[must_use]
     pub fn lag(&self, newest: Option<WindowIndex>, now: UnixMillis, parameters: &Parameters) -> Millis {
         let Some(newest) = newest else { return self.closing_lag };

@@ -4,7 +4,8 @@
 use quorate_consensus::Slot;
 use quorate_types::{Epoch, Height};
 
-/// The position that a journal has reached.
+/// How far a replica's journal has advanced: its epoch, newest signature and newest committed block. It is
+/// used to detect a journal that was restored from an old copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournalMark {
     /// The epoch that the journal belongs to.

@@ -120,13 +120,13 @@ pub enum CycleOutput {
     Alarm(CycleAlarm),
 }
 
-/// The documents that a replica still derives but does not endorse.
+/// The kinds of document that a replica still computes but refuses to sign (endorse).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WithheldEndorsements {
     /// The replica endorses everything that it derives.
     Nothing,
-    /// The replica endorses no plans, including shadow-mode plans. Its database is too far behind, so it
-    /// leaves the decision to its peers.
+    /// The replica signs no plans, including shadow-mode plans, because its database is too far behind. Its
+    /// peers can still certify them.
     Plans,
     /// The replica endorses nothing, because it has no record of what it signed before.
     Everything,
@@ -176,8 +176,8 @@ pub enum CycleAlarm {
         /// The digest that this replica derived, or `None` if it derived no such document.
         ours: Option<Digest>,
     },
-    /// This replica derived a document that differs from the one it endorsed earlier under the same kind,
-    /// number and name. It does not sign the new one.
+    /// This replica computed a document that differs from one that it signed earlier with the same kind,
+    /// sequence number and name. It does not sign the new one.
     OwnContradiction {
         /// The kind, sequence number and name of the document that was endorsed earlier.
         subject: EndorsementSubject,
@@ -202,7 +202,8 @@ pub struct Cycle {
     signing_records: SigningRecords,
     reports: DoubleReportDetector,
     counts: LocalConductCounts,
-    /// Evidence that this replica has submitted and that can still be logged.
+    /// The evidence of misbehaviour that this replica has submitted to consensus, and that the replicated
+    /// state would still accept.
     submitted_evidence: BTreeMap<(ReplicaIndex, EvidenceKind), BTreeMap<StatementSlot, VerifiedEvidence>>,
     /// Certified plans that are not logged yet.
     submissions: BTreeMap<EndorsementSubject, PlanSubmission>,
@@ -210,12 +211,12 @@ pub struct Cycle {
     planned_count: usize,
     /// The cycle number of the most recently certified plan, and the time of its certification.
     last_certified: (CycleNumber, UnixMillis),
-    /// The latest time passed in by the driver. Used only to stagger the replicas' submissions of certified
-    /// plans.
+    /// The latest local time that the caller passed in. Used only to stagger the replicas' submissions of
+    /// certified plans.
     clock: UnixMillis,
     /// The latest timestamp that this replica has signed and submitted since it started.
     last_signed_time: UnixMillis,
-    /// The documents that this replica derives but does not endorse.
+    /// The kinds of document that this replica computes but currently does not sign.
     withheld: WithheldEndorsements,
     outputs: VecDeque<CycleOutput>,
 }
@@ -374,8 +375,9 @@ impl Cycle {
         self.last_signed_time = self.last_signed_time.max(signed_at);
     }
 
-    /// Resubmits the newest signed report with its original bytes, and any evidence that was detected in the
-    /// log but is not logged yet. A restarted replica cannot determine whether a peer received them.
+    /// Submits this replica's newest signed report to consensus again, with its original bytes. Also
+    /// resubmits evidence of misbehaviour that the replica found in committed commands, unless that evidence
+    /// is already logged. Call this after a restart, when it is unknown whether any peer received them.
     pub fn resubmit(&mut self) {
         self.outputs.extend(self.signing_records.newest_report_command().map(CycleOutput::Submit));
         let evidence = self.submitted_evidence.values().flat_map(BTreeMap::values);
@@ -385,8 +387,9 @@ impl Cycle {
         self.outputs.extend(commands.into_iter().map(CycleOutput::Submit));
     }
 
-    /// Runs the periodic work that is due at local time `now`. Submits a signed clock reading if agreed time
-    /// needs one to advance, and submits the certified plans that it is this replica's turn to submit.
+    /// Runs the periodic work that is due at local time `now`. It submits this replica's signed clock reading
+    /// if the cluster's agreed time cannot advance without one. It also submits certified plans to consensus;
+    /// replicas take turns at this, to avoid duplicates.
     pub fn tick(&mut self, now: UnixMillis) {
         if self.state.should_submit_tick(self.me, self.last_signed_time, now) {
             self.last_signed_time = now;
@@ -404,8 +407,8 @@ impl Cycle {
         self.submit_due_certificates();
     }
 
-    /// Sets which endorsements are withheld. The replica still derives those documents and collects its
-    /// peers' endorsements of them.
+    /// Sets which kinds of document this replica refuses to sign. The replica still computes those documents
+    /// and collects its peers' signatures on them.
     pub const fn withhold(&mut self, withheld: WithheldEndorsements) {
         self.withheld = withheld;
     }
@@ -458,8 +461,8 @@ impl Cycle {
         &self.state
     }
 
-    /// Returns the policies whose detectors are not ready yet, each with a reason label and a description of
-    /// the reason.
+    /// Returns the policies whose anomaly detectors cannot produce findings yet. Each item is the policy's
+    /// name, a machine-readable reason and a description.
     pub fn unready_detectors(&self) -> impl Iterator<Item = (&str, &'static str, String)> {
         self.analyzer.unready_detectors().map(|(policy, why)| (policy, why.name(), why.to_string()))
     }
@@ -487,8 +490,8 @@ impl Cycle {
         }
     }
 
-    /// Processes one change of the replicated state: analyzes a closed window or a gap between windows, or
-    /// endorses a new head. Returns the findings of the newest window.
+    /// Processes one change of the replicated state. It analyzes a window that closed or a range of skipped
+    /// windows, or signs a new head. Returns the findings of the newest window.
     fn process_change(
         &mut self,
         change: &FoldChange,
@@ -693,8 +696,9 @@ impl Cycle {
     }
 }
 
-/// Encodes which samples the monitor may have missed. The encoding refers to the sources that the current
-/// policies name, because every replica has that list.
+/// Converts the list of sources whose samples this replica may have missed to the compact form that a report
+/// carries. That form lists only sources that the current policies and targets name, because every replica
+/// knows those.
 fn encode_missed_samples(unseen: &UnseenSources, genesis: &Genesis) -> MissedSamples {
     let UnseenSources { anything, sources, others, unheard, unheard_others, selection: _ } = unseen;
     let (rules, known) = (genesis.rules, genesis.named_sources());

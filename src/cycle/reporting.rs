@@ -6,7 +6,8 @@
 use quorate_documents::genesis::Parameters;
 use quorate_types::{Millis, UnixMillis, WindowIndex};
 
-/// The number of clock checks per window. The two constants below bound the resulting interval.
+/// How many times per window a replica checks its clock to see whether a report is due. The resulting
+/// interval is clamped between `MIN_CHECK_INTERVAL_MS` and `MAX_CHECK_INTERVAL_MS`.
 const CHECKS_PER_WINDOW: u64 = 20;
 const MIN_CHECK_INTERVAL_MS: u64 = 10;
 const MAX_CHECK_INTERVAL_MS: u64 = 200;
@@ -38,14 +39,15 @@ impl ReportSchedule {
         self.parameters = parameters;
     }
 
-    /// Returns the maximum interval between two checks of the clock.
+    /// Returns the maximum interval between two checks of whether a report is due.
     #[must_use]
     pub fn check_interval(parameters: &Parameters) -> Millis {
         let beat_ms = parameters.window.as_millis() / CHECKS_PER_WINDOW;
         Millis::new(beat_ms.clamp(MIN_CHECK_INTERVAL_MS, MAX_CHECK_INTERVAL_MS))
     }
 
-    /// Returns the next window whose grace period has ended, and advances past it.
+    /// Returns the next window to report, once the grace period for its late samples has ended. Each window
+    /// is returned at most once.
     pub fn take_due_window(&mut self, now: UnixMillis) -> Option<WindowIndex> {
         let Parameters { window, grace, deadline, .. } = self.parameters;
         // Skip windows past their deadline, for example after the machine was suspended. Their reports are no

@@ -11,13 +11,13 @@ use quorate_documents::observation::SignedReport;
 use quorate_knowledge::log::{change::FoldChange, command::ControlCommand, refusal::ReportRefusal};
 use quorate_types::{Committee, Evidence, ReplicaIndex, SignedStatement, WindowIndex};
 
-/// The number of windows before the newest closed one that are always retained. This is twice the number that
-/// can be open, so a report that is committed late is still compared with the same replica's earlier report
-/// for that window.
+/// How many windows before the newest closed one are always remembered, to detect conflicting reports. This
+/// is twice the number of windows that can be open at once, so a report that is committed late is still
+/// compared with the same replica's earlier report.
 const PAST_WINDOWS: u64 = 16;
 
-/// The number of windows retained per replica: `PAST_WINDOWS`, the newest closed window, and as many future
-/// windows as past ones.
+/// The maximum number of windows for which one replica's report headers are remembered: `PAST_WINDOWS`, the
+/// newest closed window, and as many future windows as past ones.
 const MAX_WINDOWS: usize = 33;
 
 #[derive(Debug, Default)]

@@ -11,13 +11,14 @@ use quorate_consensus::certify::{EndorsementSubject, SubjectKind};
 use quorate_knowledge::log::command::EncodedCommand;
 use quorate_types::{ConductCounts, Digest, WindowIndex};
 
-/// The number of endorsed documents remembered per target, shard and policy. A plan lapses within two or
-/// three cycles, and each head supersedes the previous one. Documents older than those remembered are never
-/// signed again, regardless of their content.
+/// How many signed documents a replica remembers for each target, shard or policy. Few are needed, because a
+/// plan can be logged for only two or three control cycles, and each head supersedes the previous one. The
+/// replica refuses to sign any document with an older sequence number than those it remembers.
 const MAX_SUBJECTS_PER_NAME: usize = 16;
 
-/// The placeholder name under which one high-water mark per document kind is stored: the highest sequence
-/// number signed for any removed target or policy. No real target or policy has an empty name.
+/// The placeholder name that stands for all removed targets and policies in the signing records. For each
+/// document kind, it holds the highest sequence number signed for any of them. It is empty, so it cannot
+/// clash with a real name.
 const DROPPED_NAMES: &str = "";
 
 /// A durable record of one message that this replica signed.
@@ -32,7 +33,7 @@ pub enum SigningRecord {
         /// The command's body.
         body: Vec<u8>,
     },
-    /// An endorsement.
+    /// This replica's signature on a plan, shadow-mode plan or head.
     Endorsed {
         /// The kind, sequence number and name of the endorsed document.
         subject: EndorsementSubject,
@@ -42,11 +43,12 @@ pub enum SigningRecord {
     /// A high-water mark for discarded records. Any document of this kind and name, up to this sequence
     /// number, may have been signed, so none of them is signed again.
     Forgotten(EndorsementSubject),
-    /// A conduct statement.
+    /// This replica's signed counters about its peers' conduct.
     Conduct {
         /// The window that the statement covers.
         window: WindowIndex,
-        /// The statement's totals. Later statements must not report lower ones.
+        /// The cumulative counters that were signed. Counters that this replica signs later must not be
+        /// lower.
         totals: ConductCounts,
     },
 }
@@ -75,7 +77,8 @@ pub(crate) struct SigningRecords {
 #[derive(Debug, Default)]
 struct EndorsementHistory {
     endorsed: BTreeMap<u64, Digest>,
-    /// The high-water mark of discarded records. Any number up to this one may have been signed.
+    /// The highest sequence number whose signing record was discarded. Any number up to this one may have
+    /// been signed.
     forgotten: Option<u64>,
 }
 
@@ -135,8 +138,8 @@ impl SigningRecords {
     }
 
     /// Drops the signing records of each removed target or policy whose sequence numbers are all less than
-    /// `below`. One high-water mark per document kind replaces them, so none of those numbers is signed
-    /// again, even if a name is reused.
+    /// `below`. Only the highest dropped number of each document kind is kept, so that none of those numbers
+    /// is signed again, even if a name is reused.
     pub(crate) fn drop_removed(&mut self, below: u64, is_removed: impl Fn(SubjectKind, &str) -> bool) {
         let is_obsolete = |(kind, name): &(SubjectKind, String), numbers: &mut EndorsementHistory| {
             name != DROPPED_NAMES && numbers.newest_number() < Some(below) && is_removed(*kind, name)

@@ -81,7 +81,8 @@ impl Cycle {
         borsh::to_vec(&(&self.state, &self.analyzer)).expect("writing to memory does not fail")
     }
 
-    /// Returns the end-of-epoch chunk if this state ends the epoch, and no bytes otherwise.
+    /// Returns the snapshot chunk that holds the next root if the epoch has ended, or an empty vector
+    /// otherwise.
     fn end_chunk_bytes(&self) -> Vec<u8> {
         self.state.next_root().map_or_else(Vec::new, |next| encode_end_chunk(next.envelope().to_json()))
     }
@@ -112,7 +113,7 @@ impl Cycle {
             analyzer = Analyzer::new(state.genesis()); // FOLD-N7, FOLD-N9
         }
         if !analyzer.matches_genesis(state.genesis()) {
-            return Err(RestoreError::Unsound("its analyzer state does not match the current policies"));
+            return Err(RestoreError::Unsound("the snapshot's analyzer state does not match the current policies"));
         }
         (self.state, self.analyzer) = (state, analyzer);
         self.collector.set_documents_per_cycle(self.state.genesis().policies.len());
@@ -161,7 +162,8 @@ impl io::Write for ChunkWriter {
     }
 }
 
-/// Splits an encoded state into chunks. The end-of-epoch prefix `end`, if present, gets a separate chunk.
+/// Splits an encoded state into snapshot chunks. `end` holds the next root if the epoch has ended, and then
+/// becomes a separate first chunk.
 fn split_into_chunks(end: &[u8], state: &[u8]) -> Result<StateSnapshot, SnapshotTooLarge> {
     let state = StateSnapshot::from_bytes(state)?;
     if end.is_empty() {
@@ -170,7 +172,8 @@ fn split_into_chunks(end: &[u8], state: &[u8]) -> Result<StateSnapshot, Snapshot
     StateSnapshot::from_chunks([end.into()].into_iter().chain(state.chunks().iter().cloned()).collect())
 }
 
-/// Returns the snapshot's end-of-epoch chunk, or `None` if the snapshot does not end an epoch.
+/// Returns the snapshot's first chunk if it holds the next root, which is the case only in an epoch's final
+/// snapshot.
 pub(crate) fn end_chunk(snapshot: &StateSnapshot) -> Option<&Arc<[u8]>> {
     snapshot.chunks().first().filter(|chunk| chunk.starts_with(&EPOCH_END_MARKER))
 }

@@ -9,37 +9,40 @@ use quorate_documents::{certified::Certified, plan::Plan};
 use quorate_knowledge::log::command::ControlCommand;
 use quorate_types::{CycleNumber, Millis, TargetId, UnixMillis};
 
-/// The base delay between one replica's turn to submit a certified plan and the next replica's turn, so that
-/// usually only one replica submits it.
+/// The base delay between replicas that submit the same certified plan to consensus. Each waits this much
+/// longer than the previous one, so usually only the first has to submit it.
 const STAGGER: Millis = Millis::new(400);
 
-/// The extra delay between two replicas' turns to submit, for each additional plan in the cycle. It is the
-/// time that logging one plan takes.
+/// The amount added to `STAGGER`, the delay between replicas that submit the same certified plan, for each
+/// additional plan in the control cycle. It is the time that logging one plan takes.
 const STAGGER_PER_PLAN: Millis = Millis::new(1);
 
-/// The maximum number of waiting certified plans that are submitted one by one. Above it, they are batched at
-/// the next call of [`Cycle::tick`], because each block requires a new head.
+/// The maximum number of waiting certified plans that are submitted to consensus one by one. If more are
+/// waiting, the next call of [`Cycle::tick`] submits them together, because every block that logs a plan
+/// requires signing a new head.
 const MAX_SUBMITTED_SINGLY: usize = 16;
 
-/// The quiet period for a cycle with more than `MAX_SUBMITTED_SINGLY` plans: its certificates are submitted
-/// once no new one has formed for this long, which is longer than the interval between calls of
-/// [`Cycle::tick`]. Logging earlier would take CPU time from certification and need more blocks.
+/// The debounce delay for a control cycle with more than `MAX_SUBMITTED_SINGLY` plans. Its certified plans
+/// are submitted together once no further plan has been certified for this long. The delay is longer than the
+/// interval between calls of [`Cycle::tick`]. Submitting earlier would need more blocks, and take CPU time
+/// away from certifying the remaining plans.
 const BATCH_QUIET_PERIOD: Millis = Millis::new(300);
 
-/// The maximum time that a certificate waits to be batched (see `BATCH_QUIET_PERIOD`), so that a cycle too
-/// large to finish still logs as many plans as it can.
+/// The maximum time that a certified plan waits to be submitted in a batch (see `BATCH_QUIET_PERIOD`). If a
+/// control cycle has too many plans to certify in time, those that were certified are still logged.
 const MAX_BATCH_DELAY: Millis = Millis::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) struct PlanSubmission {
     target: TargetId,
     seq: CycleNumber,
-    /// The certificate's envelope, or `None` once it is submitted. Consensus then holds the command until it
-    /// is committed.
+    /// The certified plan's envelope, or `None` once it has been submitted to consensus, which keeps it until
+    /// it is committed.
     envelope: Option<Vec<u8>>,
     issued_at: UnixMillis,
     certified_at: UnixMillis,
-    /// The delay until this replica's turn to submit.
+    /// How long this replica waits before it submits the certified plan. Replicas wait for different times,
+    /// so that usually only one submits it.
     wait: Millis,
 }
 

@@ -377,7 +377,8 @@ fn no_message_sent_before_certification_contains_the_plan_bytes() {
     }
 }
 
-/// One of four replicas is down, so there is no way to determine which of the other three is wrong.
+/// One of four replicas is down and the other three report different values, so the wrong report cannot be
+/// identified.
 #[test]
 fn three_reports_that_disagree_are_disputed_and_lead_to_no_plan() {
     let mut cluster = CycleTestCluster::new();
@@ -679,7 +680,8 @@ fn replica_memory_does_not_grow_with_the_number_of_windows() {
     }
 }
 
-/// Targets are added while some replicas are behind (FOLD-F5).
+/// A replica that is behind can receive a peer's signature on a plan for a newly added target that it does
+/// not know yet (FOLD-F5).
 #[test]
 fn an_endorsement_for_a_target_that_is_not_known_yet_is_not_an_error() {
     let mut cluster = CycleTestCluster::new();

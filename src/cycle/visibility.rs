@@ -18,20 +18,20 @@ use quorate_knowledge::{
 };
 use quorate_types::{ReplicaIndex, SourceId, UnixMillis};
 
-/// The number of windows in which a problem must appear before it is reported. A restart usually affects up
-/// to two.
+/// The number of windows in which a telemetry problem must appear before the status shows it. A restart
+/// usually causes such problems in up to two windows.
 const MIN_WINDOWS_TO_REPORT: u32 = 3;
 
-/// The maximum number of telemetry differences that are tracked. A faulty replica can invent new sources in
-/// every window.
+/// The maximum number of tracked differences between the telemetry that replicas receive. A limit is needed
+/// because a faulty replica can invent new sources in every window.
 const MAX_TRACKED_DIFFERENCES: usize = 1_024;
 
 /// The reason why a policy cannot determine whether its symptom is present.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UndecidedReason {
-    /// Too few replicas have the policy's samples or can prove that there were none.
+    /// Too few replicas either reported samples of the policy's metric or confirmed that it had none.
     Unknown,
-    /// The policy's reading is a range that is too wide.
+    /// The metric's value is known only as a range, which is too wide to evaluate the policy's condition.
     Range(Interval),
 }
 
@@ -43,12 +43,12 @@ pub struct TelemetryProblemTracker {
     /// The policies that cannot evaluate their condition, by declared name, each with the number of
     /// consecutive windows affected. A policy with `for_each` has one entry for all of its targets.
     undecided: BTreeMap<String, (u32, UndecidedReason)>,
-    /// The readings of the newest closed window.
+    /// The merged metric values of the newest closed window.
     readings: Vec<IndicatorReading>,
 }
 
 impl TelemetryProblemTracker {
-    /// Records the next closed window.
+    /// Updates the tracked telemetry problems from a newly closed window.
     pub fn observe(&mut self, closed: &MergedWindow, genesis: &Genesis) {
         let shown: BTreeSet<&UnevenTelemetry> = closed.uneven.iter().collect();
         self.uneven.retain(|uneven, (_, last)| {
@@ -86,8 +86,8 @@ impl TelemetryProblemTracker {
         &self.readings
     }
 
-    /// Returns the replicas whose telemetry persistently shows this kind of difference, each with the
-    /// affected sources.
+    /// Returns the replicas whose telemetry has differed from their peers' in the given way for several
+    /// windows, each with the affected sources.
     #[must_use]
     pub fn replicas_with_difference(
         &self,
@@ -104,7 +104,8 @@ impl TelemetryProblemTracker {
         replicas
     }
 
-    /// Returns the policies that have been unable to decide for several windows in a row.
+    /// Returns the policies that could not determine whether their condition holds for several windows in a
+    /// row, each with the reason.
     pub fn undecided_policies(&self) -> impl Iterator<Item = (&str, UndecidedReason)> {
         let lasting = self.undecided.iter().filter(|(_, (windows, _))| *windows >= MIN_WINDOWS_TO_REPORT);
         lasting.map(|(policy, (_, why))| (policy.as_str(), *why))

@@ -20,8 +20,9 @@ use quorate_runtime::lifecycle::END_WITH_PARENT;
 
 const LOG_TARGET: &str = "quorate::dev::child";
 
-/// The prefix of quorate's environment variables. Children do not inherit them, because they configure a
-/// single process. For example, if all replicas shared one data directory, all but one would fail.
+/// The prefix of quorate's environment variables. Child processes do not inherit these variables, because
+/// each variable is meant for a single process. For example, if all replicas inherited the same data
+/// directory, all but one would fail.
 const ENV_PREFIX: &str = "QUORATE_";
 
 /// The only `QUORATE_` variable that children inherit, because all processes can use the same log filter.

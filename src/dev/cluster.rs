@@ -39,7 +39,7 @@ use quorate_types::{Digest, ReplicaIndex, TargetId};
 
 const LOG_TARGET: &str = "quorate::dev::cluster";
 
-/// The default policy file, which belongs to the recorded demo incident.
+/// The default policy file, which is written for the recorded Airflow incident that the demo replays.
 const DEFAULT_POLICY: &str = include_str!("../../examples/policies/airflow.toml");
 
 /// How long a starting process may produce no output before the start fails. A replica first reads its whole
@@ -87,7 +87,7 @@ const DATABASE_URL_FILE: &str = "database.url";
 pub struct DevConfig {
     /// The options from the command line.
     pub asked: DevOptions,
-    /// The OTLP URL to which all processes export their traces.
+    /// The OTLP URL to which all of the cluster's processes export their traces.
     pub otlp_traces: Option<String>,
     /// Whether to start the agents with their targets.
     pub agents: bool,
@@ -112,7 +112,7 @@ pub enum DevClusterUpdate {
 /// The addresses and paths of a running cluster.
 #[derive(Clone, Debug, Serialize)]
 pub struct ReadyInfo {
-    /// The OTLP URL to which engines send metrics.
+    /// The OTLP URL to which workflow engines and other sources send their metrics.
     pub otlp: String,
     /// The API URL of each replica.
     pub replicas: Vec<String>,
@@ -304,7 +304,7 @@ impl DevCluster {
             create_cluster_with_agent_keys(&bootstrap, agent_keys_for(&bootstrap.policies))?;
         let size = root.committee().size();
         show(DevClusterUpdate::Step(format!(
-            "created a cluster of {}: quorum is {}, {} may fail",
+            "created a cluster of {}: quorum is {}, {} can fail without stopping the cluster",
             pluralize(size.replicas(), "replica"),
             size.quorum(),
             match size.faults() {
@@ -432,7 +432,7 @@ impl DevCluster {
     fn early_exit_error(&mut self, name: &str) -> DevError {
         let child = self.children.iter_mut().find(|child| child.name == name);
         let (how, log, last_words) = child.map_or_else(Default::default, |child| {
-            let how = child.exit_status().unwrap_or_else(|| "it closed its output".to_owned());
+            let how = child.exit_status().unwrap_or_else(|| "it closed its standard output".to_owned());
             (how, child.log.clone(), child.log_tail())
         });
         DevError::Ended { name: name.to_owned(), how, log, last_words }
@@ -469,7 +469,7 @@ impl DevCluster {
             .find(|index| ReplicaIndex::new(*index).to_string() == name)
             .map(|index| self.layout.replica_config(index.into()));
         let child = self.children.iter_mut().find(|child| child.name == name);
-        let how = child.and_then(Child::exit_status).unwrap_or_else(|| "its output is closed".to_owned());
+        let how = child.and_then(Child::exit_status).unwrap_or_else(|| "its standard output is closed".to_owned());
         match config {
             Some(config) => format!(
                 "{name} exited ({how}); the other processes keep running. To restart it: quorate run \

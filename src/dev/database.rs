@@ -15,7 +15,7 @@ const PLACEHOLDER: &str = "{replica}";
 /// The timeout for connecting to the server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The database to connect to for creating another one. Every server has it.
+/// The database to connect to while creating a replica's database. Every Postgres server has it.
 const MAINTENANCE_DATABASE: &str = "postgres";
 
 /// A database URL that contains a `{replica}` placeholder. It may contain a password, so its `Debug` output
@@ -149,7 +149,7 @@ pub enum DevDatabaseError {
         /// The prefix of the cluster digest that is recorded in the database.
         cluster: String,
     },
-    /// The query for the replica that uses the database failed.
+    /// The query that checks which replica the database belongs to failed.
     #[error("{database}: cannot determine which replica uses this database: {why}")]
     Unreadable {
         /// The database URL, without the password.

@@ -9,7 +9,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The size above which the next start rotates a log or event file. An idle cluster takes weeks to reach it.
+/// The size above which a log or event file is rotated the next time `quorate dev` starts. An idle cluster
+/// takes weeks to reach it.
 const MAX_LOG_BYTES: u64 = 64 * 1024 * 1024;
 
 /// A cluster directory that this process has locked until the value is dropped.
@@ -41,7 +42,8 @@ pub enum DevDirectoryError {
     },
 }
 
-/// The contents of the lock file. They identify the lock holder in the error message of a second process.
+/// The contents of a cluster directory's lock file. A second `quorate dev` reads them to report which process
+/// holds the lock.
 #[derive(Serialize, Deserialize)]
 struct DevLockHolder {
     process: u32,

@@ -82,7 +82,7 @@ pub enum DevError {
     },
     /// Some processes did not become ready in time.
     #[error(
-        "{} still not ready after {} s without output; the logs are in {}",
+        "{} still not ready after {} s without printing any output; the logs are in {}",
         match missing.as_slice() { [one] => format!("{one} is"), many => format!("{} are", many.join(", ")) },
         READY_TIMEOUT.as_secs(), logs.display()
     )]

@@ -7,18 +7,20 @@
 use rustix::process::{Pid, Signal, kill_process};
 use std::{fs, os::unix::ffi::OsStrExt as _, path::Path, time::Duration};
 
-/// The environment variable that holds the cluster directory in every child. A later start uses it to find
-/// orphans.
+/// The environment variable that holds the cluster directory in every child process. The next `quorate dev`
+/// uses it to find orphaned processes.
 pub(crate) const DIRECTORY_VARIABLE: &str = "QUORATE_DEV_DATA_DIR";
 
-/// How long to wait for orphans to exit. It is longer than their own shutdown timeout.
+/// How long to wait for processes left by an earlier `quorate dev` to exit. It is longer than their own
+/// shutdown timeout.
 const ORPHAN_EXIT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The interval between checks for remaining processes.
+/// The interval between checks for processes left by an earlier `quorate dev`.
 const POLL: Duration = Duration::from_millis(50);
 
-/// Waits until no process of the directory is left, and returns how many had to be killed. A process is
-/// killed if it does not exit in time, for example because it is suspended.
+/// Waits until all processes that an earlier `quorate dev` started in `directory` have exited, and returns
+/// how many had to be killed. A process is killed if it does not exit in time, for example because it is
+/// suspended.
 pub(crate) async fn wait_for_orphans(directory: &Path) -> usize {
     wait_for_orphans_within(directory, ORPHAN_EXIT_TIMEOUT).await
 }

@@ -116,8 +116,8 @@ impl ProcessPlant {
         })
     }
 
-    /// Returns a handle that kills the simulated system's processes from another thread. The backtest loop
-    /// then reports that the simulated system has stopped.
+    /// Returns a handle with which another thread can kill the processes of the system that the backtest
+    /// simulates. The backtest then reports that this system has stopped.
     #[must_use]
     pub fn stop_handle(&self) -> PlantStopHandle {
         PlantStopHandle { group: self.process_group_id(), stopped: Arc::clone(&self.stopped) }
@@ -137,8 +137,8 @@ impl ProcessPlant {
         }
     }
 
-    /// Waits until the shell exits or the exit timeout expires, then kills its remaining processes. Returns
-    /// the exit status if the shell exited in time.
+    /// Waits until the shell that runs the simulated system exits or `EXIT_TIMEOUT` expires, then kills the
+    /// rest of its process group. Returns the exit status if the shell exited in time.
     fn shut_down(&mut self) -> Option<ExitStatus> {
         // Closing its standard input signals the plant to exit.
         self.orders = None;
@@ -185,7 +185,8 @@ impl BacktestPlant for ProcessPlant {
         let taken = self.orders.as_ref().map_or(Ok(()), |orders| orders.try_send(order.to_line()));
         if let Err(TrySendError::Full(_)) = taken {
             let why =
-                format!("the plant does not read its standard input: {MAX_UNREAD_ORDERS} orders are queued");
+                format!("the plant (the --plant command) does not read its standard input: {MAX_UNREAD_ORDERS} \
+                     input lines are waiting");
             return Err(PlantFailure(why));
         }
         match self.receive_answer() {
@@ -193,20 +194,21 @@ impl BacktestPlant for ProcessPlant {
                 PlantAnswer::read(number, &line, span).map_err(|error| PlantFailure(error.to_string()))
             }
             Err(PlantReadError::TooLong) => Err(PlantFailure(format!(
-                "the plant's line {number} is longer than {MAX_LINE_BYTES} bytes, the limit for one \
-                 answer"
+                "output line {number} of the plant (the --plant command) is longer than \
+                     {MAX_LINE_BYTES} bytes, the limit for one answer"
             ))),
             Err(PlantReadError::TimedOut) => Err(PlantFailure(format!(
-                "the plant did not write line {number} within {time_out} ms (--timeout); it must answer each \
-                 order with one line and flush it (in Python: print(.., flush=True))"
+                "the plant did not write line {number} within {time_out} ms (--timeout); the plant \
+                     (the --plant command) must answer each input line with one line and flush it (in \
+                     Python: print(.., flush=True))"
             ))),
             Err(PlantReadError::Closed) => {
                 let how =
                     self.shut_down().map_or_else(|| "its output is closed".to_owned(), |s| s.to_string());
                 if self.stopped.load(Relaxed) {
-                    return Err(PlantFailure("the plant was stopped on request".to_owned()));
+                    return Err(PlantFailure("the plant (the --plant command) was stopped on request".to_owned()));
                 }
-                Err(PlantFailure(format!("the plant exited before it wrote line {number} ({how})")))
+                Err(PlantFailure(format!("the plant (the --plant command) exited before it wrote line {number} ({how})")))
             }
         }
     }

@@ -10,18 +10,19 @@ use std::{
     path::Path,
 };
 
-/// The step between the base ports that are tried as suggestions.
+/// The distance between the values of `--base-port` that are tried when searching for a free port range to
+/// suggest.
 const SUGGESTION_STEP: u16 = 100;
 
-/// An address that cannot be used.
+/// A socket address that cannot be bound, with the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TakenPort {
     /// The address that cannot be bound.
     pub address: SocketAddr,
     /// The flag that changes the port.
     pub flag: &'static str,
-    /// The reason, as a phrase that follows "is". It names the process that uses the port, if that is
-    /// visible.
+    /// The reason why the address cannot be bound, worded to complete the sentence "the address is ...". It
+    /// names the process that uses the port, if that process is visible.
     pub why: String,
 }
 

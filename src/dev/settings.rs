@@ -14,7 +14,8 @@ use crate::database::DatabaseTemplate;
 use quorate_config::bootstrap::Layout;
 use quorate_runtime::durable::replace_file;
 
-/// The format version of the directory. It covers the layout and the formats of all files in it.
+/// The format version of a development cluster's directory. It covers the layout and the formats of all files
+/// in it.
 const VERSION: u32 = 2;
 
 /// The options from the command line. An omitted option takes the saved value or the default.
@@ -26,7 +27,7 @@ pub struct DevOptions {
     pub base_port: Option<u16>,
     /// The relay's port.
     pub otlp_port: Option<u16>,
-    /// The speed of the telemetry as a multiple of real time, as text.
+    /// The speed at which telemetry is replayed, as a multiple of real time, in text form.
     pub speed: Option<String>,
     /// The path of the policy file.
     pub policy: Option<PathBuf>,
@@ -56,7 +57,7 @@ pub struct DevSettings {
     pub base_port: u16,
     /// The relay's port.
     pub otlp_port: u16,
-    /// The speed of the telemetry as a multiple of real time.
+    /// The speed at which telemetry is replayed, as a multiple of real time.
     pub speed: String,
     /// The kind of Postgres server that the cluster uses.
     pub database: DatabaseKind,
@@ -133,7 +134,7 @@ pub enum DevSettingsError {
     /// Replicas have already run in the directory, but the root is missing.
     #[error(
         "{}: replicas have run here, but root.json is missing; restore it from a copy (each agent has \
-         one in its `envelopes`), or choose another --data-dir", folder.display()
+             one in its `envelopes` directory), or choose another --data-dir", folder.display()
     )]
     RootLost {
         /// The cluster directory.
@@ -175,8 +176,8 @@ pub enum DevSettingsError {
 }
 
 impl DevSettings {
-    /// Returns the directory's saved settings with the allowed overrides from `asked`, or new settings if
-    /// none are saved.
+    /// Returns the directory's saved settings with the ports and databases that `asked` overrides. If no
+    /// settings are saved, builds them from `asked`.
     ///
     /// # Errors
     /// Returns [`DevSettingsError`] if the cluster was created with different settings, or not by

@@ -9,8 +9,8 @@ use quorate_types::{Digest, Hasher};
 /// The length of a salt in bytes, long enough to be unguessable.
 pub const SALT_BYTES: usize = 16;
 
-/// Secret random bytes that prevent an attacker from crafting data that looks like a valid record
-/// (JOURNAL-4).
+/// Secret random bytes that are mixed into the checksums of a segment file, so that an attacker cannot craft
+/// data that looks like a valid record (JOURNAL-4).
 #[derive(Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Salt([u8; SALT_BYTES]);
 

@@ -176,12 +176,12 @@ impl<T: QuorumDocument> Certified<T> {
     }
 }
 
-/// Wraps this replica's own document without checking its signatures, which the endorsement collector has
-/// verified one by one (CERT-2, CERT-4).
+/// Wraps a document that this replica derived itself, without checking its signatures. The replica has
+/// already verified each signature when it collected them from its peers (CERT-2, CERT-4).
 ///
 /// Verifying them again would cost a quarter of an idle replica's CPU time. A plan is verified again when it
-/// is logged. This is a free function so that the public library, which exports [`Certified`], has no way
-/// around verification.
+/// is logged. This is a free function, not a method, so that users of the public library, which exports
+/// [`Certified`], cannot skip verification.
 pub fn assume_verified<T: QuorumDocument>(envelope: Envelope) -> Result<Certified<T>, serde_json::Error> {
     let body = envelope.unverified_body();
     let (document, digest) = (serde_json::from_slice(body)?, Digest::of(body));

@@ -11,8 +11,8 @@ use quorate_types::{CycleNumber, Digest, Quantity, TargetId, UnixMillis, WindowI
 /// threshold, but is small enough for expressions to compute with.
 pub const UNBOUNDED: Quantity = Quantity::from_nanos(10_i128.pow(29));
 
-/// The range of possible values of an indicator, merged from the replicas' reports. If at most f reports are
-/// wrong or missing, both ends are within the range of honest values (MERGE-6).
+/// The range of possible values of a metric, merged from the replicas' reports. If at most f reports are
+/// wrong or missing, both ends lie within the range of values that honest replicas reported (MERGE-6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Interval {
     /// The smallest value that may be true.
@@ -126,9 +126,10 @@ impl fmt::Display for ContradictedClaim {
 )]
 #[strum(serialize_all = "kebab-case")]
 pub enum Symptom {
-    /// The whole interval of a value is past its threshold.
+    /// A metric is past its threshold, for every value in the range that was merged from the replicas'
+    /// reports.
     Threshold,
-    /// An indicator has had no samples for longer than the policy allows.
+    /// A metric has had no samples for longer than the policy allows.
     Absence,
     /// The merged value is a range, and the policy's condition holds for only part of that range.
     Disputed,
@@ -136,10 +137,11 @@ pub enum Symptom {
     Unconfirmed,
     /// Windows passed without a report from any replica.
     Gap,
-    /// A capacity model's estimate of the slots that the load needs. It is produced in every window.
+    /// A capacity model's estimate of how many worker slots the current load needs. It is produced in every
+    /// window.
     Capacity,
-    /// A value is unlike every earlier one, either by itself or in combination with the mean of the recent
-    /// values.
+    /// A value is unlike every earlier value of its series. The value is compared both by itself and paired
+    /// with the mean of the recent values.
     Novelty,
     /// A value differs from the Holt (level and trend) forecast.
     Holt,
@@ -153,27 +155,28 @@ pub enum Symptom {
     Limit,
     /// No work is completing although there is a backlog.
     Stall,
-    /// A detector's finding was suppressed because the hourly budget for its kind is exhausted.
+    /// A detector's finding was suppressed, because the hourly limit on findings of that kind has been
+    /// reached.
     Withheld,
-    /// An expression is true for all values in the intervals of its series.
+    /// A policy's expression is true for every possible value of the series that it reads.
     Expression,
-    /// The policy's input has been inconclusive, unconfirmed by a quorum, or missing for so long that the
-    /// policy's fallback action is due.
+    /// The policy has had no reliable input for so long that its fallback action is due. Input is unreliable
+    /// if it is missing, inconclusive, or not confirmed by a quorum.
     Blind,
     /// A target's metrics contradict the state that its agent reported.
     Contradicted,
-    /// A value is unusually far from the series' level.
+    /// A value is unusually far from the series' typical value.
     Outlier,
 }
 
 /// How reliable a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Certainty {
-    /// The symptom holds for all values in the intervals.
+    /// The symptom is present for every value in the ranges that were merged from the replicas' reports.
     Proven,
-    /// The symptom holds for only some values in the intervals.
+    /// The symptom is present for only some values in the ranges that were merged from the replicas' reports.
     Disputed,
-    /// The data needed to decide is missing.
+    /// The data that is needed to determine whether the symptom is present is missing.
     Unseen,
     /// The symptom was observed, but is in doubt: either its detector has raised too many findings, or it
     /// conflicts with an agent's receipt.
@@ -243,8 +246,8 @@ pub struct Finding {
     pub since: UnixMillis,
     /// The observed value, or `None` if the symptom is a lack of data.
     pub observed: Option<Interval>,
-    /// The reference value: the threshold, the longest allowed silence in seconds, or the slots that an agent
-    /// reported.
+    /// The value that the observed value was compared with. Depending on the symptom, it is the threshold,
+    /// the longest allowed time without samples in seconds, or the slot count that an agent reported.
     pub against: Option<Quantity>,
 }
 
@@ -265,8 +268,8 @@ impl fmt::Display for Finding {
             Symptom::Novelty => {
                 write!(
                     f,
-                    " {seen} while the mean of the last 300 values is {against}; this combination has \
-                     not occurred before"
+                    " {seen} while the mean of the last 300 values is {against}; this combination of \
+                         value and mean has not occurred before"
                 )
             }
             Symptom::Holt | Symptom::Outlier => write!(f, " {seen} where {against} was predicted"),
@@ -286,7 +289,7 @@ impl fmt::Display for Finding {
             | Symptom::Expression
             | Symptom::Blind
             | Symptom::Contradicted
-            | Symptom::Withheld => write!(f, " {seen} against {against}"),
+            | Symptom::Withheld => write!(f, " {seen}, compared with {against}"),
         }
     }
 }

@@ -141,8 +141,8 @@ pub fn roots() -> Roots {
     Roots::new(verified_root())
 }
 
-/// Returns the root's operators with a threshold of two owners. Only two owners have operators, so both must
-/// sign.
+/// Returns the fixture root's operators, configured so that a change needs signatures from operators of two
+/// owners. Only two owners have operators, so both must sign.
 pub fn operators() -> Operators {
     let root = verified_root();
     let operators: Vec<Operator> = root.operators().iter().map(|(_, operator)| operator.clone()).collect();

@@ -22,7 +22,8 @@ pub use policies::{
     referenced_policy,
 };
 
-/// The maximum number of targets in a genesis. It fills every shard that a 16-bit shard number can address.
+/// The maximum number of targets in a genesis: the number of targets per shard, times the number of shards
+/// that a 16-bit shard number can address.
 pub const MAX_TARGETS: usize = SHARD_TARGETS << 16;
 /// The maximum number of policies in a genesis. A policy with `for_each` counts once, however many targets it
 /// covers.
@@ -35,8 +36,8 @@ pub const MAX_POLICY_NAME_BYTES: usize = 64;
 /// The maximum number of operators in a root. It allows several per owner in a large committee, and is small
 /// enough to store a stop request from each operator for every target.
 pub const MAX_OPERATORS: usize = 64;
-/// The maximum number of sources that are bound to owners. It equals the policy limit, because only policies
-/// use a source's owner.
+/// The maximum number of sources that a genesis may assign to owners. It equals the maximum number of
+/// policies, because a source's owner matters only to the policies that read the source.
 pub const MAX_SOURCES: usize = MAX_POLICIES;
 /// The maximum number of windows that a conservation check (inflow minus outflow equals the change in stock)
 /// sums over. The replicated state stores each of them. One hour is 360 windows, and rounding in a replay can
@@ -45,13 +46,15 @@ pub const MAX_CONSERVATION_WINDOWS: u64 = 512;
 /// The upper limit of a target's `plans_per_hour`. One plan per second is more than any window length
 /// produces.
 pub const MAX_PLANS_PER_HOUR: u32 = 3600;
-/// The maximum number of tasks that one plan may retry. It is one page of an engine's API, which the agent
-/// reads before and after the retry. More simultaneous failures have a cause that a retry does not fix.
+/// The maximum number of failed tasks that one plan may retry. That many fit on one page of a workflow
+/// engine's API, which the agent reads before and after the retry. If more tasks fail at once, a retry is
+/// unlikely to fix the cause.
 pub const MAX_RETRIED_TASKS: u32 = 100;
 /// The maximum number of series in a target's `seen` list, which names the series that measure the target's
-/// value. An engine reports a pool's slots in about four series, one per state.
+/// state. A workflow engine reports a pool's slots in about four series, one per slot state.
 pub const MAX_SEEN_SERIES: usize = 8;
-/// The maximum number of labels on a target. A few attributes are enough to identify a series.
+/// The maximum number of labels on a target. Labels are used to select the target's series, and a few are
+/// enough for that.
 const MAX_LABELS: usize = 8;
 /// The maximum length of a label's key or value. It fits the longest Airflow and Kubernetes names.
 const MAX_LABEL_BYTES: usize = 255;
@@ -83,14 +86,15 @@ pub struct Genesis {
     /// The timings and limits of the control cycle.
     pub parameters: Parameters,
     /// The targets, without duplicates: first the initial ones, sorted by name, then those added later. From
-    /// rules 3 on, an added target can also reuse the slot of a removed one.
+    /// rules 3 on, an added target can also reuse the index of a removed one.
     pub targets: Vec<Target>,
     /// The sources that are bound to an owner, sorted by name and without duplicates.
     pub sources: Vec<BoundSource>,
-    /// The policies in evaluation order, with each template replaced by its instances.
+    /// The policies in evaluation order. Each policy with `for_each` is replaced by one policy per target
+    /// that it covers.
     pub policies: Vec<Policy>,
-    /// The templates from which instances in `policies` were derived. [`Self::with_policies`] sets both
-    /// fields.
+    /// The policies with `for_each`, from which the per-target entries in `policies` were generated.
+    /// [`Self::with_policies`] sets both fields.
     pub instances: Instances,
 }
 
@@ -129,8 +133,8 @@ impl Genesis {
         Digest::of_value(self)
     }
 
-    /// Returns the digest of the declared policies. A policy change uses it to identify the policies that it
-    /// replaces.
+    /// Returns the digest of the policies as written, before `for_each` is expanded. A request to change the
+    /// policies includes this digest to identify the version that it replaces.
     #[must_use]
     pub fn policies_digest(&self) -> Digest {
         Digest::of_value(&self.declarations().map(|(policy, _)| policy).collect::<Vec<_>>())
@@ -147,14 +151,14 @@ impl Genesis {
         self.targets.get(self.target_index(id)?)
     }
 
-    /// Iterates over all indicators that are computed from reports: first each policy's main indicator, then
-    /// the additional indicators of their conditions, both in policy order.
+    /// Iterates over all metric queries (indicators) that are computed from reports. The main query of each
+    /// policy comes first, then the additional queries of the policies' conditions, both in policy order.
     pub fn indicators(&self) -> impl Iterator<Item = &Indicator> {
         let own = self.policies.iter().map(|policy| &policy.indicator);
         own.chain(self.policies.iter().flat_map(|policy| policy.condition.additional_indicators()))
     }
 
-    /// Returns the sources that the selectors of policies and targets refer to.
+    /// Returns the sources that are named in the series selectors of any policy or target.
     #[must_use]
     pub fn named_sources(&self) -> BTreeSet<&SourceId> {
         let read = self.declarations().flat_map(|(policy, _)| policy.selectors());
@@ -229,7 +233,8 @@ pub enum GenesisError {
     #[error("sources: {0}")]
     Sources(&'static str),
     /// A policy names a witness (another policy that must also have a finding) that does not exist.
-    #[error("policy {policy:?}: its witness {witness:?} is not a known policy")]
+    #[error("policy {policy:?}: its witness {witness:?} is not a known policy; `witness` must name another \
+         policy, which has to confirm the symptom")]
     UnknownWitness {
         /// The name of the invalid policy.
         policy: String,
@@ -250,12 +255,13 @@ pub enum GenesisError {
         /// The name of the missing target.
         target: TargetId,
     },
-    /// A template is invalid for some of the targets that it covers.
-    #[error("policy {name:?} does not fit {targets}: {why}; change them, or name them in `except`")]
+    /// A policy with `for_each` is invalid for some of the targets that it covers.
+    #[error("policy {name:?} does not fit {targets}: {why}; change those targets, or exclude them by listing \
+         them in the policy's `except`")]
     Instances {
-        /// The name of the template.
+        /// The name of the policy with `for_each`.
         name: String,
-        /// The number of affected targets and the first few names.
+        /// The number of affected targets and the names of the first few.
         targets: String,
         /// A description of the problem.
         why: String,
@@ -280,8 +286,9 @@ fn check_targets(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
         if bytes + HEAD_OVERHEAD_BYTES > MAX_DOCUMENT_BYTES
             && let Some(first) = shard.first()
         {
-            let why = "the target names in the shard that starts with this target are too long for one head \
-                 document of 64 KiB; shorten them";
+            let why = "this target is the first of a shard (a group of targets that share one head), and the \
+                 shard's target names together are too long for one head, which is limited to 64 KiB; \
+                 shorten the names";
             return Err(GenesisError::Target { target: first.id.clone(), why });
         }
     }
@@ -349,7 +356,8 @@ pub fn check_labels(labels: &TargetLabels) -> Result<(), &'static str> {
          must be 1 to 255 bytes without control characters")
 }
 
-/// Checks that a target's bounds are consistent and allow plans.
+/// Checks that a target's limits are consistent with each other, and that they allow a plan to change the
+/// target.
 ///
 /// # Errors
 /// Returns a message that states the violated requirement.
@@ -371,7 +379,8 @@ pub fn check_kind(kind: &TargetKind) -> Result<(), &'static str> {
         TargetKind::Tasks { most, within }
             if !(1..=MAX_RETRIED_TASKS).contains(most) || *within == Millis::ZERO =>
         {
-            Err("`most` must be from 1 to 100, and `within` must be more than 0")
+            Err("`most` must be from 1 to 100 (the number of tasks that one plan may retry), and `within` \
+                 must be more than 0 (the maximum age of a failure to retry)")
         }
         TargetKind::Choice { values, .. } if !(2..=MAX_CHOICES).contains(&values.len()) => {
             Err("`values` must list 2 to 32 names")
@@ -407,13 +416,13 @@ pub struct Parameters {
     /// How long the cluster waits for the remaining reports once it has a quorum of them, measured from the
     /// end of the window plus `grace`.
     pub settle: Millis,
-    /// The maximum time from the close of a window until it is final.
+    /// The maximum time after the end of a window until the cluster stops waiting for its reports.
     pub deadline: Millis,
     /// The maximum time from issuing a plan to logging it.
     pub activation_limit: Millis,
     /// The interval at which each shard gets a new head, even if nothing changed.
     pub head_slot: Millis,
-    /// How long an agent goes without a new head before it treats its head as stale.
+    /// How long an agent may go without receiving a new head before it treats its newest head as stale.
     pub stale_after: Millis,
     /// The maximum time for which a series' last value stays valid without new samples.
     pub longest_hold: Millis,
@@ -430,8 +439,8 @@ pub struct Parameters {
 /// scraping it.
 const GRACE: Millis = Millis::from_secs(6);
 
-/// The maximum clock skew between a replica and its peers from rules 2 on. Skew reduces the effective grace
-/// for late samples by the same amount.
+/// The maximum clock skew between a replica and its peers, from rules 2 on. A clock that is ahead shortens
+/// the replica's wait for late samples by the same amount.
 const CLOCK_TOLERANCE: Millis = Millis::from_secs(2);
 
 impl Parameters {
@@ -447,7 +456,8 @@ impl Parameters {
         Self { grace, deadline, ..first }
     }
 
-    /// Returns the maximum clock skew from its peers at which a replica still sends reports.
+    /// Returns how far a replica's clock may differ from its peers' clocks before the replica stops sending
+    /// reports.
     #[must_use]
     pub fn clock_tolerance(&self, rules: Rules) -> Millis {
         if rules.caps_clock_tolerance() { self.grace.min(CLOCK_TOLERANCE) } else { self.grace }
@@ -491,7 +501,8 @@ impl Parameters {
             ),
             (self.activation_limit >= self.window, "activation_limit must be at least one window"),
             (self.head_slot >= self.window, "head_slot must be at least one window"),
-            (self.head_slot.times(3) <= self.stale_after, "head_slot must be at most a third of stale_after"),
+            (self.head_slot.times(3) <= self.stale_after, "head_slot must be at most a third of stale_after, so that agents receive a new head \
+                 before the previous one becomes stale"),
             (self.longest_hold >= self.window, "longest_hold must be at least one window"),
             (self.series_limit > 0, "series_limit must not be zero"),
             (

@@ -74,10 +74,10 @@ pub struct Head {
     pub targets: Vec<HeadEntry>,
     /// The number of plans in the plan log.
     pub log_size: u64,
-    /// RFC 9162 tree head over the logged plans' bodies.
+    /// The Merkle tree hash (RFC 9162) over the bodies of all logged plans.
     pub log_root: Digest,
-    /// SHA-256 of the shard's [`Roster`](crate::roster::Roster), which lists its targets' owners, agent keys
-    /// and labels (since rules version 3).
+    /// The SHA-256 digest of the list of owners, agent keys and labels of the shard's targets (since rules
+    /// version 3). See [`Roster`](crate::roster::Roster).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[borsh(skip)]
     pub roster: Option<Digest>,

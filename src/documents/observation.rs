@@ -203,7 +203,7 @@ impl<'a> IntoIterator for &'a Attributes {
 /// processes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct SeriesKey {
-    /// The engine that sends the series (`service.name`).
+    /// The source that sends the series, taken from its `service.name` attribute.
     pub source: SourceId,
     /// The metric's name.
     pub name: String,
@@ -231,10 +231,10 @@ pub enum SeriesSummary {
     },
     /// A monotonic counter, summarized by its increase.
     Increase {
-        /// The total increase over all of the series' streams.
+        /// The total increase, summed over all processes that export the series.
         increase: Quantity,
-        /// The number of data points. Under rules 3, 0 means that one stream's increase is unknown, so
-        /// `increase` is a lower bound.
+        /// The number of data points. Under rules 3, 0 means that the increase from one exporting process is
+        /// unknown, so `increase` is a lower bound.
         samples: u64,
     },
     /// A histogram or summary metric: the count, sum and distribution of its new values.
@@ -243,8 +243,8 @@ pub enum SeriesSummary {
         count: u64,
         /// The sum of the new values.
         sum: Quantity,
-        /// The number of data points. Under rules 3, 0 means that one stream's new values are unknown and not
-        /// included.
+        /// The number of data points. Under rules 3, 0 means that the new values from one exporting process
+        /// are unknown and not included.
         samples: u64,
         /// The distribution of the new values, or empty if it is unknown.
         buckets: Buckets,
@@ -253,23 +253,25 @@ pub enum SeriesSummary {
     Awaited(PendingSeries),
 }
 
-/// A series that is still being exported but has no sample in this window. A sum that omitted it would be too
-/// small.
+/// The last known value of a series that is still being exported but has no sample in this window. Reports
+/// include it, because a sum over the metric's series would otherwise be too small.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum PendingSeries {
     /// The last value of a gauge whose next sample is not due yet.
     Level(Quantity),
-    /// The last value of a gauge whose next sample is due. It may be delayed, or the series may have ended.
+    /// The last value of a gauge whose next sample is overdue. The sample may be delayed, or the series may
+    /// have ended.
     OverdueLevel(Quantity),
     /// The last increase of a counter or histogram.
     Increase(Quantity),
-    /// The value is unknown, because the replica has not yet received a full round of exports.
+    /// The value is unknown, because the replica has not been receiving this metric for a full export
+    /// interval yet.
     Unseen,
 }
 
 impl PendingSeries {
-    /// The resource attribute that marks a wildcard key. Such a key represents any series of its source and
-    /// metric, whatever attributes a selector requires.
+    /// The resource attribute that marks a series key as a wildcard. A wildcard key stands for all series
+    /// with the same source and metric name, so it matches a selector regardless of attributes.
     pub const ANY_SERIES: &str = "quorate.unseen";
 }
 
@@ -280,8 +282,9 @@ impl SeriesSummary {
         matches!(self, Self::Awaited(_))
     }
 
-    /// Returns whether part of the series' increase is unknown, because a data point only set the baseline of
-    /// a cumulative stream (since rules version 3).
+    /// Returns whether part of the series' increase is unknown. This happens when the window contains the
+    /// first data point of a cumulative counter, which has no earlier value to subtract (since rules version
+    /// 3).
     #[must_use]
     pub const fn is_partial(&self) -> bool {
         matches!(self, Self::Increase { samples: 0, .. } | Self::Distribution { samples: 0, .. })
@@ -291,8 +294,8 @@ impl SeriesSummary {
 /// The body of a report. It is byte-identical on all replicas that received the same samples.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct WindowSummary {
-    /// Every selected series with a sample in the window, and the series that are still exported but have no
-    /// sample in it ([`Awaited`]).
+    /// The series that the report covers: those with a sample in the window, and those that are still
+    /// exported but have no sample in it ([`SeriesSummary::Awaited`]).
     pub series: BTreeMap<SeriesKey, SeriesSummary>,
 }
 
@@ -323,33 +326,36 @@ pub enum MissedSamples {
 /// The sources whose samples a replica may have missed. Its report is still used for all other sources.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct MissedSources {
-    /// The affected sources among those that the genesis or its policies name.
+    /// The sources whose samples may have been missed, limited to those that the genesis or its policies
+    /// name.
     pub named: BTreeSet<SourceId>,
-    /// The digest of the set of sources that the genesis names, present only if sources outside that set are
-    /// affected too. The digest is needed because the set can change.
+    /// Present only if samples may also have been missed from sources that the genesis does not name. It is
+    /// the digest of the set of named sources, which is needed because that set can change.
     pub unnamed: Option<Digest>,
-    /// Sources whose samples may still be in flight. The samples that did arrive are used, but a lack of
-    /// samples does not show that these sources are silent (MERGE-11).
+    /// The sources whose samples may still be in flight. The samples that did arrive are used, but a lack of
+    /// samples does not prove that these sources sent none (MERGE-11).
     pub unheard: UnconfirmedSources,
 }
 
-/// The sources whose delivery is unconfirmed. A report may lack some of their samples, but the samples that
-/// it has are still used.
+/// The sources for which a replica cannot confirm that all samples of a window have arrived. Its report may
+/// lack some of their samples, but the samples that it has are still used.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub enum UnconfirmedSources {
-    /// No source is unconfirmed.
+    /// The samples of every source are confirmed to have arrived.
     #[default]
     Nobody,
-    /// The listed sources are unconfirmed. They are among those that the genesis or its policies name.
-    /// Sources that are not named there may be unconfirmed too.
+    /// Samples from the listed sources may still be in flight. The list covers only sources that the genesis
+    /// or its policies name, so other sources may be affected too.
     Of(BTreeSet<SourceId>),
-    /// Any source may be unconfirmed.
+    /// Samples from any source may still be in flight.
     Anybody,
-    /// A bitmap form of `Of`, used when the names do not fit into a report header (since rules version 3).
+    /// Like [`Self::Of`], but with the sources encoded as a bitmap. Used when their names do not fit into a
+    /// report header (since rules version 3).
     Marked {
         /// The digest of the sources that the genesis and its policies name.
         named: Digest,
-        /// One bit for each named source, in sorted order, least significant bit first.
+        /// One bit for each source that the genesis or its policies name, in sorted order, least significant
+        /// bit first.
         bits: Vec<u8>,
     },
 }
@@ -388,7 +394,8 @@ impl UnconfirmedSources {
         }
     }
 
-    /// Returns whether `source` is unconfirmed. For `None`, returns whether any source is.
+    /// Returns whether samples from `source` may still be in flight. For `None`, returns whether that is true
+    /// of any source.
     #[must_use]
     pub fn includes(&self, source: Option<&SourceId>) -> bool {
         match self {
@@ -424,12 +431,12 @@ impl MissedSources {
     }
 }
 
-/// The maximum size of a list of source names in a report header, which must fit into evidence. If a list is
-/// larger, the report marks all sources as missed or unconfirmed.
+/// The maximum size of a list of source names in a report header. It keeps the header small enough to be used
+/// as evidence. If a list would be larger, the report states that samples of any source may be missing.
 const MAX_MISSED_NAMES_BYTES: usize = 256;
 
-/// The maximum size of the bitmap of unconfirmed sources in a report header. Together with its digest, it
-/// takes the space of the header's two lists of source names (missed and unconfirmed).
+/// The maximum size of a report header's bitmap of the sources whose samples may still be in flight. The
+/// bitmap and its 32-byte digest together take the space that two lists of source names would otherwise use.
 const MAX_SOURCE_BITMAP_BYTES: usize = 2 * MAX_MISSED_NAMES_BYTES - 32;
 
 fn fits_in_header(sources: &BTreeSet<SourceId>) -> bool {
@@ -484,8 +491,8 @@ pub struct ReportHeader {
     pub replica: ReplicaIndex,
     /// The window that the report covers.
     pub window: WindowIndex,
-    /// The digest of the series selection that the report used (since rules version 2). If it is `None`, the
-    /// report contains all series.
+    /// The digest of the filter that decided which series the report includes (since rules version 2). If it
+    /// is `None`, the report contains all series.
     pub selection: Option<Digest>,
     /// The samples that the replica may have missed in the window.
     pub missed: MissedSamples,
@@ -495,8 +502,8 @@ pub struct ReportHeader {
     pub body: Digest,
 }
 
-/// The tag byte that precedes the digest of the series selection in an encoded report header. No encoded
-/// [`MissedSamples`] starts with it, so a header without a selection keeps its rules 1 encoding.
+/// The tag byte that precedes [`ReportHeader::selection`] in an encoded report header. No encoded
+/// [`MissedSamples`] starts with this byte, so a header without that field keeps its rules 1 encoding.
 const SELECTION_MARK: u8 = 0xff;
 
 impl BorshSerialize for ReportHeader {
@@ -557,8 +564,8 @@ impl ReportHeader {
     }
 }
 
-/// A replica's clock reading, sent without a report. It advances agreed time when pending windows are waiting
-/// for it.
+/// A replica's clock reading, sent without a report. It advances the cluster's agreed time when open windows
+/// cannot close until that time has passed.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Tick {
     /// The replica that sends this clock reading.

@@ -46,7 +46,7 @@ pub enum DesiredState {
         /// The end of the period (inclusive).
         until: UnixMillis,
     },
-    /// A number target has a given value, in the unit that the target declares.
+    /// A numeric setting has a given value, in the unit that its target declares.
     Number {
         /// The value, in the target's unit.
         value: u32,
@@ -62,7 +62,8 @@ pub enum DesiredState {
     Told {
         /// The policy's name.
         policy: ShortName,
-        /// The start time of the symptom, which distinguishes it from the policy's other occurrences.
+        /// The start time of the symptom, which distinguishes this notification from those about earlier
+        /// occurrences.
         since: UnixMillis,
     },
 }
@@ -118,7 +119,7 @@ impl fmt::Display for DesiredState {
     }
 }
 
-/// What an agent does with an applied plan while it cannot get a fresh head.
+/// What an agent does with a plan that it has applied, once it stops receiving new heads from the replicas.
 #[derive(
     Clone,
     Copy,
@@ -218,10 +219,10 @@ pub enum VerifyOp {
     AtMost,
     /// The value must be at least the bound.
     AtLeast,
-    /// The series must have samples again. The bound is 0 and unused.
+    /// The series must have samples again. The check's `value` field is 0 and unused.
     Present,
-    /// The policy's expression must no longer be true. `series` names its first series, and the bound is 0
-    /// and unused.
+    /// The policy's expression must no longer be true. The check's `series` field names the expression's
+    /// first series, and its `value` field is 0 and unused.
     Ended,
 }
 
@@ -237,7 +238,8 @@ pub enum VerifyElse {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Preconditions {
-    /// The state that the plan was decided on (compare-and-set).
+    /// The state that the target was in when the plan was derived. The agent applies the plan only if the
+    /// target is still in this state (compare-and-set).
     pub state: DesiredState,
 }
 
@@ -254,17 +256,17 @@ pub enum Limits {
         /// The largest change by one plan.
         max_step: u32,
     },
-    /// A switch, which has no limits.
+    /// A target that is either running or paused. It has no limits.
     Switch {},
-    /// The limits of a retry.
+    /// The limits of a target whose failed tasks can be retried.
     Tasks {
-        /// The maximum number of tasks that one plan may retry, counting both failed tasks and those that
-        /// wait for them.
+        /// The maximum number of tasks that one plan may retry, counting both failed tasks and the downstream
+        /// tasks that wait for them.
         most: u32,
         /// The maximum age of a failure to retry, measured from when the plan was issued.
         within: Millis,
     },
-    /// The limits of a number target.
+    /// The limits of a target that is a numeric setting.
     Number {
         /// The unit of the number.
         unit: String,
@@ -275,7 +277,7 @@ pub enum Limits {
         /// The largest change by one plan.
         max_step: u32,
     },
-    /// The limits of a choice target.
+    /// The limits of a target that is set to one of several named values.
     Choice {
         /// The values that a plan may select.
         values: Vec<ShortName>,
@@ -351,7 +353,8 @@ pub struct Plan {
     pub rollback: DesiredState,
     /// What the agent does with the applied plan while it receives no new heads.
     pub on_stale: OnStale,
-    /// The digest of the snapshot and findings from which the plan can be recomputed.
+    /// The digest of the evidence bundle: the state snapshot and findings from which the plan can be
+    /// recomputed.
     pub evidence: Digest,
     /// The digest of the policy that produced the plan.
     pub policy: Digest,

@@ -23,10 +23,10 @@ mod template;
 
 pub use template::{ForEach, TargetLabels, instance_name, matches, notification_name, split_instance_name};
 
-/// A filter for the series that an indicator reads. A series must match every field.
+/// A filter that selects series by source, metric name and attributes. A series must match every field.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct Selector {
-    /// The engine that sends the series, or `None` to match any source.
+    /// The source that sends the series, or `None` to match any source.
     pub source: Option<SourceId>,
     /// The metric's exact name.
     pub name: String,
@@ -121,10 +121,10 @@ pub enum SeriesAggregation {
     Max,
 }
 
-/// A query that yields one number per report and window. The numbers are then merged across the replicas'
-/// reports.
+/// A metric query that yields one number per report and window. The numbers from the replicas' reports are
+/// then merged.
 ///
-/// It is computed within each report first, because a sum or mean of separately merged series could be a
+/// The query runs on each report before merging, because a sum or mean of separately merged series could be a
 /// value that no replica observed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct Indicator {
@@ -148,26 +148,29 @@ pub enum ThresholdSide {
 /// The condition under which a policy raises a finding.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Condition {
-    /// A threshold with hysteresis. The symptom starts once the indicator has been at or past `enter` for
-    /// `hold`, and ends when it passes `leave`.
+    /// A threshold with hysteresis. The symptom starts once the metric has been at or past `enter` for the
+    /// duration `hold`, and ends when the metric passes `leave`.
     Threshold {
         /// The side of the threshold on which a value is a symptom.
         side: ThresholdSide,
         /// The value at which the symptom starts.
         enter: Quantity,
-        /// The value at which the symptom ends. It is equal to `enter` or on its healthy side.
+        /// The value at which the symptom ends. It equals `enter`, or lies on the side of `enter` where there
+        /// is no symptom.
         leave: Quantity,
         /// How long the value must stay past `enter` continuously. Zero triggers immediately.
         hold: Millis,
     },
-    /// The indicator has had no samples for a multiple of its learned sampling interval.
+    /// The metric has had no samples for a multiple of its usual sampling interval, which is learned from
+    /// earlier samples.
     Absence {
-        /// The allowed silence, in thousandths of the learned sampling interval (usually 1,500).
+        /// How long the metric may go without samples, in thousandths of its usual sampling interval. The
+        /// typical value is 1,500, or 1.5 intervals.
         after_milli_intervals: u32,
     },
-    /// A flow balance check: it raises a finding if the inflow (the policy's indicator) minus the outflow
-    /// differs from the change in stock, such as a queue's length. The finding is about the telemetry source,
-    /// and has no action.
+    /// A flow balance check. It raises a finding if the inflow (the policy's main metric) minus the outflow
+    /// differs from the change in stock, such as a queue's length. The finding indicates faulty telemetry, so
+    /// the policy has no action.
     Conservation {
         /// The counters that measure the outflow.
         outflow: Selector,
@@ -179,10 +182,11 @@ pub enum Condition {
         /// The period over which the inflow and the outflow are summed.
         over: Millis,
     },
-    /// A capacity model. The indicator counts arriving jobs, and the finding is the number of slots that they
-    /// need.
+    /// A capacity model. The policy's main metric counts arriving jobs, and the finding states how many
+    /// worker slots they need.
     Capacity(Box<CapacityModelSpec>),
-    /// A detector that learns from the indicator's values has reported an anomaly for at least `hold`.
+    /// A detector that learns from the metric's past values has reported an anomaly for at least the duration
+    /// `hold`.
     Detection {
         /// The detector and its parameters.
         detection: Box<DetectorSpec>,
@@ -191,24 +195,26 @@ pub enum Condition {
     },
     /// An expression has been true for at least `hold`.
     Expression {
-        /// The expression to evaluate. Its first series is the policy's main indicator. If it reads only
-        /// findings and no series, the main indicator is copied from the first policy that it refers to.
+        /// The expression to evaluate. The policy's [`Policy::indicator`] is the query for the expression's
+        /// first series. If the expression reads only other policies' findings and no series, that query is
+        /// copied from the first policy that the expression refers to.
         expression: Box<Expression>,
-        /// The indicators for the expression's series after the first, in the order in which the expression
-        /// names them.
+        /// The metric queries for the expression's second and later series, in the order in which the
+        /// expression names them.
         others: Vec<Indicator>,
         /// How long the expression must be true continuously. Zero triggers immediately.
         hold: Millis,
     },
     /// Like `Absence`, but a counter that does not increase also counts as silent (since rules version 3).
     Inactivity {
-        /// The allowed inactivity, in thousandths of the learned interval between increases.
+        /// How long the counter may go without increasing, in thousandths of the usual interval between its
+        /// increases.
         after_milli_intervals: u32,
     },
 }
 
 impl Condition {
-    /// Returns the indicators that the condition reads in addition to the policy's main indicator.
+    /// Returns the metric queries that the condition reads in addition to the policy's main query.
     #[must_use]
     pub fn additional_indicators(&self) -> Vec<&Indicator> {
         match self {
@@ -228,8 +234,8 @@ impl Condition {
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DetectorSpec {
-    /// Detects a value that is unlike every earlier value. It compares both the value alone, and the pair of
-    /// the value and the recent mean.
+    /// Detects a value that is unlike every earlier value of its series. The value is compared both by itself
+    /// and paired with the mean of the recent values.
     Novelty,
     /// Detects a value that differs from the Holt (level and trend) forecast.
     Holt,
@@ -237,13 +243,13 @@ pub enum DetectorSpec {
     Range,
     /// Detects a lasting shift in the series' level.
     LevelShift,
-    /// Detects that the errors counted by the indicator consume the error budget too fast.
+    /// Detects that the error budget is being consumed too fast. The policy's main metric counts the errors.
     #[serde(skip)]
     BurnRate {
         /// The service level objective, as the fraction of events that must succeed. It is above 0 and
         /// below 1.
         objective: Quantity,
-        /// The indicator that counts all events, both errors and successes.
+        /// The metric query that counts all events, both errors and successes.
         of: Indicator,
     },
     /// Detects a rising trend that will reach a limit soon.
@@ -254,13 +260,14 @@ pub enum DetectorSpec {
         /// The forecast horizon within which reaching the limit is a symptom.
         within: Millis,
     },
-    /// Detects that the indicator counts no completions although there is a backlog.
+    /// Detects that no work is completing although there is a backlog. The policy's main metric counts
+    /// completed work.
     #[serde(skip)]
     Stall {
-        /// The indicator for the amount of waiting work.
+        /// The metric query for the amount of waiting work.
         backlog: Indicator,
     },
-    /// Detects a value that is unusually far from the series' level (since rules version 2).
+    /// Detects a value that is unusually far from the series' typical value (since rules version 2).
     Outlier,
     /// A novelty or outlier detector with a non-default sensitivity (since rules version 2).
     #[serde(skip)]
@@ -277,14 +284,14 @@ pub enum DetectorSpec {
 /// A detector whose sensitivity is configurable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum TunableDetector {
-    /// The [`Detection::Novelty`] detector.
+    /// The [`DetectorSpec::Novelty`] detector.
     Novelty,
-    /// The [`Detection::Outlier`] detector.
+    /// The [`DetectorSpec::Outlier`] detector.
     Outlier,
 }
 
 impl DetectorSpec {
-    /// Returns the indicator that the detector reads in addition to the policy's main indicator, if any.
+    /// Returns the metric query that the detector reads in addition to the policy's main query, if any.
     #[must_use]
     pub const fn extra_indicator(&self) -> Option<&Indicator> {
         match self {
@@ -335,11 +342,11 @@ impl DetectorSpec {
 /// The settings of a capacity model, which estimates how many slots a load needs (rules ANA-C1 to ANA-C9).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct CapacityModelSpec {
-    /// The increase in the total processing time of finished jobs, in seconds.
+    /// The metric query for the total processing time of the jobs that finished in a window, in seconds.
     pub work: Indicator,
-    /// The increase in the number of finished jobs.
+    /// The metric query for the number of jobs that finished in a window.
     pub completions: Indicator,
-    /// The number of waiting jobs.
+    /// The metric query for the number of waiting jobs.
     pub backlog: Indicator,
     /// The desired utilization of the slots, in thousandths.
     pub utilization_milli: u32,
@@ -347,19 +354,20 @@ pub struct CapacityModelSpec {
     pub drain: Millis,
     /// The startup time of a new slot. The load is forecast this far ahead.
     pub lead: Millis,
-    /// The period over which the arrival rate is smoothed, beyond a single window.
+    /// The period over which the job arrival rate is smoothed, in addition to the averaging within one
+    /// window.
     pub smooth: Millis,
-    /// How long the highest recommendation is kept before the model may scale down.
+    /// How long the model keeps recommending its highest recent slot count before it may scale down.
     pub keep: Millis,
 }
 
 /// How a policy's action changes its target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum ActionKind {
-    /// Adds this amount to a pool's slots or a number's value, within the target's limits. A negative amount
-    /// subtracts.
+    /// Adds this amount to a pool's slot count or to a numeric setting, within the target's limits. A
+    /// negative amount subtracts.
     AddSlots(i32),
-    /// Sets a pool's slots or a number's value to exactly this amount.
+    /// Sets a pool's slot count or a numeric setting to exactly this amount.
     SetSlots(u32),
     /// Stops the target from starting new work.
     Pause,
@@ -369,7 +377,7 @@ pub enum ActionKind {
     Retry,
     /// Sets a pool's slots to the recommendation of the policy's capacity model, within the target's limits.
     Scale,
-    /// Selects one of a choice target's values.
+    /// Sets the target to one of the named values that it declares.
     Choose(ShortName),
     /// Sends one notification about the symptom.
     Notify,
@@ -398,17 +406,17 @@ impl Approvals {
 /// Whether the target's owner must be among the approvers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum OwnersApproval {
-    /// The owner's approval counts like any other.
+    /// The target's owner need not approve. An approval by its operator counts like any other.
     #[default]
     Optional,
-    /// A plan is not approved without the owner's approval.
+    /// A plan is approved only if an operator of the target's owner is among the approvers.
     Required,
 }
 
 /// A telemetry source and the owner that is responsible for it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct BoundSource {
-    /// The name of the engine that sends the telemetry.
+    /// The name of the source that sends the telemetry.
     pub id: SourceId,
     /// The name of the source's owner, as listed in the root.
     pub owner: String,
@@ -462,10 +470,11 @@ impl DirectionLimits {
 )]
 #[serde(rename_all = "snake_case")]
 pub enum IfWorse {
-    /// A new plan rolls the change back.
+    /// A new plan rolls back the change that made things worse.
     #[default]
     Rollback,
-    /// The change stays, because a rollback would do more harm or operators want to investigate first.
+    /// The change that made things worse is kept, because a rollback would do more harm or operators want to
+    /// investigate first.
     Keep,
     /// Rolls the change back like `Rollback`, and also undoes a pause, which `Rollback` leaves in place
     /// (since rules version 3).
@@ -488,7 +497,8 @@ pub enum SuccessCriterion {
 pub struct Fallback {
     /// The change to apply. It must set an absolute state, independent of the current one.
     pub change: ActionKind,
-    /// How long the policy's input must have been disputed, unconfirmed or missing.
+    /// How long the policy's input must have been missing, inconclusive, or unconfirmed by a quorum before
+    /// the fallback applies.
     pub after: Millis,
 }
 
@@ -498,13 +508,14 @@ pub struct Fallback {
 pub struct PolicyControls {
     /// Whether the policy issues plans or runs in shadow mode.
     pub mode: PolicyMode,
-    /// The maximum number of slots that one plan may add or remove, if that is less than the target allows.
+    /// The maximum number of slots that one plan may add or remove. The target's own limit applies if it is
+    /// lower.
     pub max_step: Option<u32>,
     /// The maximum number of plans by this policy in any 60 minutes of agreed time.
     pub plans_per_hour: Option<u32>,
-    /// The maximum fraction of targets that may be changing at once when this policy issues a plan, in
-    /// thousandths. For an instance of a policy template, it is a fraction of the template's targets;
-    /// otherwise, of all targets.
+    /// The maximum fraction of targets that may have a change in flight when this policy issues a plan, in
+    /// thousandths. For a policy with `for_each`, it is a fraction of the targets that the policy covers. For
+    /// other policies, it is a fraction of all targets.
     pub changing_milli: Option<u32>,
     /// The limits on adding slots.
     pub up: DirectionLimits,
@@ -514,15 +525,16 @@ pub struct PolicyControls {
     pub judged: SuccessCriterion,
     /// The response to a plan that made things worse.
     pub if_worse: IfWorse,
-    /// The state to apply when the policy has no reliable input. If it is `None`, the policy does nothing
-    /// then.
+    /// The state to apply when the policy has no reliable input. If it is `None`, the policy leaves the
+    /// target unchanged in that case.
     pub fallback: Option<Fallback>,
     /// The operator approvals that each plan needs.
     pub approvals: Approvals,
 }
 
 impl PolicyControls {
-    /// Controls for an active policy that has no limits other than its target's.
+    /// The settings of a policy that issues plans (is not in shadow mode) and has no limits other than its
+    /// target's.
     pub const ACTING: Self = Self {
         mode: PolicyMode::Act,
         max_step: None,
@@ -546,7 +558,7 @@ pub struct PolicyAction {
     pub change: ActionKind,
     /// The minimum time between two plans of this policy.
     pub cooldown: Millis,
-    /// How long a plan may be applied after it was issued.
+    /// For how long after a plan is issued an agent may still apply it.
     pub expiry: Millis,
     /// How much harm the action can do if it is wrong.
     pub risk: Risk,
@@ -572,9 +584,10 @@ pub struct Policy {
     pub condition: Condition,
     /// The action to take when the condition is met, if any.
     pub action: Option<PolicyAction>,
-    /// For a template, the targets for which it has instances (since rules version 2).
+    /// If set, the policy is a template that expands to one policy for each of these targets (since rules
+    /// version 2).
     pub for_each: Option<Box<ForEach>>,
-    /// The period over which the indicator's increases are summed, or `None` for a single window (since rules
+    /// The period over which the metric's increases are summed, or `None` for a single window (since rules
     /// version 2).
     pub over: Option<Millis>,
 }
@@ -654,13 +667,14 @@ pub enum TargetKind {
     },
     /// A set of tasks that can be retried after they fail.
     Tasks {
-        /// The maximum number of tasks that one plan may retry, counting both failed tasks and those that
-        /// wait for them.
+        /// The maximum number of tasks that one plan may retry, counting both failed tasks and the downstream
+        /// tasks that wait for them.
         most: u32,
         /// The maximum age of a failure that may be retried.
         within: Millis,
     },
-    /// Any other number that plans may change, such as concurrent runs or starts per minute.
+    /// A numeric setting other than a pool's size, such as the number of concurrent runs or of starts per
+    /// minute.
     Number {
         /// The unit of the number.
         unit: String,
@@ -683,8 +697,8 @@ pub enum TargetKind {
     },
     /// A destination for notifications about symptoms.
     Notice,
-    /// A tombstone for a removed target. It keeps the slot occupied, so that the indices of other targets do
-    /// not change.
+    /// A tombstone for a removed target. It stays in the list of targets, so that the indices of other
+    /// targets do not change.
     Removed,
 }
 
@@ -742,10 +756,11 @@ pub struct Target {
     pub cooldown: Millis,
     /// The maximum number of plans for this target in any 60 minutes of agreed time.
     pub plans_per_hour: u32,
-    /// The name of the target's owner, as listed in the root. The owner's operators can bind agent keys to
-    /// the target and lift any operator's stop.
+    /// The name of the target's owner, as listed in the root. The owner's operators can authorize agent keys
+    /// for the target, and resume it no matter which operator stopped it.
     pub owner: String,
-    /// The initial agent key bound to the target. Only receipts from bound keys are accepted.
+    /// The public key of the target's initial agent. Only receipts that are signed by one of the target's
+    /// agent keys are accepted.
     pub agent: PublicKey,
     /// The series whose sum is the pool's slot count, used to cross-check the agent's receipts. It is empty
     /// if there are none.

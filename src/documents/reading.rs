@@ -5,13 +5,13 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use crate::{finding::Interval, genesis::Genesis, policy::Policy};
 use quorate_types::UnixMillis;
 
-/// The value of one indicator in one window, merged from the replicas' reports.
+/// The result of one metric query in one window, merged from the replicas' reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum IndicatorReading {
     /// A value from samples in this window.
     Fresh(Interval),
-    /// There are no new samples, but the last value is still valid because its age is within the learned
-    /// sampling interval.
+    /// There are no new samples, but the last value is still valid, because it is no older than the series'
+    /// usual sampling interval.
     Held {
         /// The last value.
         value: Interval,
@@ -20,9 +20,8 @@ pub enum IndicatorReading {
     },
     /// The last value has expired, or the series never had samples.
     NoSamples {
-        /// The start of the silence, in event time, or `None` if there never were samples. It is the end of
-        /// the last window with samples. If samples may have been missed in a later window, it is the end of
-        /// that window instead.
+        /// The event time since which the series has had no samples, or `None` if it never had any. It is the
+        /// end of the newest window in which samples arrived or may have been missed.
         since: Option<UnixMillis>,
         /// The learned interval between samples, in milliseconds, or 0 if none has been learned yet.
         learned_interval_ms: u64,
@@ -32,7 +31,7 @@ pub enum IndicatorReading {
 }
 
 impl IndicatorReading {
-    /// Returns the fresh or held value, if there is one.
+    /// Returns the value from this window's samples, or else the last value if it is still valid.
     #[must_use]
     pub const fn value(&self) -> Option<Interval> {
         match self {
@@ -41,9 +40,9 @@ impl IndicatorReading {
         }
     }
 
-    /// Checks whether the series has been silent for `milli_intervals` thousandths of its learned interval at
-    /// event time `at` (rules ANA-A1 to ANA-A3). If so, returns the start of the silence and the allowed
-    /// silence in microseconds.
+    /// Checks whether, at event time `at`, the series has had no samples for `milli_intervals` thousandths of
+    /// its usual sampling interval (rules ANA-A1 to ANA-A3). If so, returns when the samples stopped, and the
+    /// longest allowed gap in microseconds.
     #[must_use]
     pub fn detect_absence(&self, at: UnixMillis, milli_intervals: u32) -> Option<(UnixMillis, u128)> {
         match *self {
@@ -61,8 +60,8 @@ impl IndicatorReading {
 }
 
 impl Genesis {
-    /// Selects one policy's readings from the readings of all indicators. The policy's main indicator comes
-    /// first, followed by the other indicators that its condition reads.
+    /// Selects one policy's metric values from `readings`, which holds those of all policies. The value of
+    /// the policy's main query comes first, followed by those of the other queries that its condition reads.
     #[must_use]
     pub fn readings_of(&self, policy: usize, readings: &[IndicatorReading]) -> Vec<IndicatorReading> {
         let further = |policy: &Policy| policy.condition.additional_indicators().len();

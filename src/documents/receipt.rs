@@ -62,14 +62,14 @@ impl ReceiptOutcome {
 pub enum Refusal {
     /// The plan had expired.
     Expired,
-    /// The target was not in the state that the plan was decided on.
+    /// The target was not in the state that the plan requires as its precondition.
     Precondition,
     /// The target could not be read or changed.
     TargetFailed,
     /// The plan violates its own limits.
     Limits,
-    /// The quorum signed two different documents with the same number. The agent leaves the target unchanged,
-    /// whatever the plan's earlier outcome, and stops acting.
+    /// The quorum signed two different documents with the same sequence number. The agent stops acting and
+    /// leaves the target unchanged, even if it applied the plan earlier.
     Contradiction,
 }
 

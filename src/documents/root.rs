@@ -47,7 +47,7 @@ pub struct RootReplica {
     pub address: Option<String>,
 }
 
-/// An owner in a root, with the key it keeps offline.
+/// An owner that a root lists, with the public half of its offline signing key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RootOwner {
@@ -103,12 +103,12 @@ pub struct Root {
     /// The parameters that this root changes.
     #[serde(default, skip_serializing_if = "EpochParameters::is_empty")]
     pub parameters: EpochParameters,
-    /// The state from which the epoch starts if the previous epoch lost its quorum. Otherwise it is absent,
-    /// and the previous committee certifies that state.
+    /// The state from which this epoch starts, if the previous epoch lost its quorum. It is absent after a
+    /// normal epoch change, where the previous committee certifies the starting state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<RecoveryPoint>,
-    /// Whether this is a standby root: one that is signed in advance, and starts its epoch only when the
-    /// cluster-wide threat level recommends its consensus protocol (rule COND-T3).
+    /// Whether this root is signed in advance and kept in reserve. Such a root starts its epoch only when the
+    /// cluster-wide threat level recommends the consensus protocol that the root names (rule COND-T3).
     #[serde(default, with = "on_off", skip_serializing_if = "std::ops::Not::not")]
     pub standby: bool,
 }
@@ -187,7 +187,7 @@ impl Root {
     fn validate_first_root(&self) -> Result<Vec<PublicKey>, RootError> {
         let refused = |why: &str| Err(RootError::Body(why.to_owned()));
         if self.v != 1 || self.epoch != Epoch::new(1) {
-            return refused("the first root must have `v` 1 and `epoch` 1");
+            return refused("the first root must have format version `v` = 1 and `epoch` = 1");
         }
         if self.cluster != Digest::ZERO || self.prev != Digest::ZERO {
             return refused("the first root must have all-zero `cluster` and `prev` digests");
@@ -295,8 +295,8 @@ pub struct Operators {
 }
 
 impl Operators {
-    /// Creates the set from the operators, the owners' keys, and the number of owners required for a
-    /// decision.
+    /// Creates the set of an epoch's operators from their list, the owners' keys, and the number of owners
+    /// whose operators must sign a configuration change.
     #[must_use]
     pub fn new(
         operators: impl IntoIterator<Item = Operator>,
@@ -324,15 +324,15 @@ impl Operators {
         self.replica_owners.get(replica.as_usize()).map(String::as_str)
     }
 
-    /// Returns the number of distinct owners whose operators must sign a change to the configuration that the
-    /// owners signed in the root, such as the policies.
+    /// Returns how many different owners must each have an operator sign a configuration change, such as a
+    /// change of the policies.
     #[must_use]
     pub const fn owners_needed(&self) -> usize {
         self.owners_needed
     }
 
-    /// Checks that enough owners have operators to approve the plans of these policies for the genesis'
-    /// targets.
+    /// Checks that the plans of each policy can get the approvals that they need, that is, that enough
+    /// different owners have an operator.
     ///
     /// # Errors
     /// Returns [`GenesisMismatch::TooFewOperators`] for the first policy whose plans could never be approved.
@@ -407,7 +407,8 @@ pub enum RootError {
     /// A public key in the root is invalid.
     #[error("root: invalid key for {who}: {error}")]
     Key {
-        /// The name of the owner or operator that the key is listed for. For a replica, its owner.
+        /// The name of the owner or operator whose key is invalid. If the key is a replica's, this is the
+        /// name of the replica's owner.
         who: String,
         /// The reason that the key is invalid.
         error: KeyError,
@@ -429,13 +430,14 @@ pub enum RootError {
     /// The root names a different cluster, previous root or genesis.
     #[error("root: it does not follow the current root of this cluster; propose a new root")]
     OtherPredecessor,
-    /// The offered root is not the one that precedes the root of the given epoch.
+    /// The given root is not the predecessor of this epoch's root.
     #[error("root: it is not the predecessor of the root of epoch {0}")]
     NotThePredecessor(Epoch),
     /// Fewer owners have signed than the threshold requires.
     #[error("root: only {got} of {whose} owners have signed; {needed} are required")]
     TooFewOwners {
-        /// The set of owners that is below its threshold: the current root's or the next root's.
+        /// A message fragment that says whose signatures are missing: those of the current root's owners or
+        /// of the next root's owners.
         whose: &'static str,
         /// The number of owners that have signed.
         got: usize,
@@ -509,9 +511,9 @@ impl VerifiedRoot {
         Self { committee: self.committee.with_origin(origin), ..self }
     }
 
-    /// Checks a genesis against the root. The digest must match, every target and bound source must belong to
-    /// one of the root's owners, no agent key may also be a replica, owner or operator key, and there must be
-    /// enough operators to approve plans.
+    /// Checks a genesis against the root. The digest must match, every target and every listed source must
+    /// belong to one of the root's owners, no agent key may also be a replica, owner or operator key, and
+    /// there must be enough operators to approve plans.
     ///
     /// # Errors
     /// Returns a [`GenesisMismatch`] for the first failed check.
@@ -519,8 +521,8 @@ impl VerifiedRoot {
         self.root.check_genesis(&self.operators, genesis)
     }
 
-    /// Checks the current configuration like [`Self::check_genesis`], but skips the digest because operators
-    /// may have changed it.
+    /// Checks the current configuration like [`Self::check_genesis`], but does not compare its digest,
+    /// because operators may have changed the configuration since the genesis.
     ///
     /// # Errors
     /// Returns a [`GenesisMismatch`] for the first failed check.
@@ -542,7 +544,7 @@ pub enum GenesisMismatch {
         expected: Digest,
     },
     /// A target or source names an owner that is not in the root.
-    #[error("{what} belongs to {owner:?}, which is not an owner of the root; its owners are: {known}")]
+    #[error("{what} belongs to {owner:?}, which is not an owner of the root; the root's owners are: {known}")]
     UnknownOwner {
         /// The target or source with the unknown owner.
         what: String,

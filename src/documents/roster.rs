@@ -19,8 +19,8 @@ pub const MAX_ROSTER_BYTES: usize = 4 * 1024 * 1024;
 pub struct Roster {
     /// The format's version: 1.
     pub v: u32,
-    /// How long an agent may go without a new head before its information is stale. Agents use this cluster
-    /// setting if their heads do not carry it.
+    /// How long an agent may go without a new head before it treats its newest head as stale. Agents use this
+    /// value if the head itself does not specify one.
     pub stale_after: Millis,
     /// The shard's targets, excluding removed ones.
     pub targets: BTreeMap<TargetId, RosterEntry>,
@@ -34,7 +34,7 @@ pub struct RosterEntry {
     pub owner: String,
     /// The IDs of the agent keys that are bound to the target.
     pub agents: Vec<KeyId>,
-    /// The target's labels, which identify it in its engine and its series.
+    /// The target's labels, which identify the target in its workflow engine and in metric series.
     pub labels: BTreeMap<String, String>,
     /// The target's kind and limits.
     pub limits: Limits,

@@ -25,26 +25,26 @@ pub enum Rules {
     /// The original rules, used by clusters whose genesis has no rules number.
     #[default]
     One,
-    /// The rules that added support for fleets of many targets, reports limited to the series that policies
-    /// use, and conduct tracking.
+    /// Rules version 2, which added support for many targets, limited reports to the series that policies
+    /// use, and added conduct tracking.
     Two,
-    /// The rules of new clusters. They may still change until release 0.2.0.
+    /// Rules version 3, which new clusters use. It may still change until release 0.2.0.
     Three,
 }
 
-/// The prefix that marks a rules number in an encoding. An unnumbered genesis starts with its window length,
-/// which is never zero.
+/// The bytes that precede a rules version number in an encoding. They cannot be confused with a rules 1
+/// genesis, which has no version number and starts with its non-zero window length.
 const RULES_NUMBER_PREFIX: [u8; 8] = [0; 8];
 
 impl Rules {
     /// The rules that new clusters are created with.
     pub const NEWEST: Self = Self::Three;
 
-    /// The rules to assume when an encoding or a response has no number.
+    /// The rules to assume when encoded data or an API response has no rules version number.
     pub const OLDEST: Self = Self::One;
 
-    /// The rules version that decides which series a series selection (the set of series that reports carry)
-    /// matches. It is fixed, so that an upgrade cannot change what a selection contains.
+    /// The rules version that is always used to evaluate the filter that decides which series reports
+    /// include. It is fixed, so that an upgrade cannot change which series an existing filter matches.
     pub const OLDEST_WITH_SELECTION: Self = Self::Two;
 
     /// Returns the version number.
@@ -103,7 +103,8 @@ impl Rules {
     }
 }
 
-/// Defines one predicate per row. It is true for the rules with the given number and for all later ones.
+/// Defines one `bool` method of [`Rules`] for each `NAME since VERSION;` entry. The method returns true for
+/// that rules version and all later ones.
 macro_rules! capabilities {
     ($($(#[$doc:meta])+ $name:ident since $number:literal;)+) => {
         impl Rules {
@@ -127,26 +128,28 @@ macro_rules! capabilities {
 capabilities! {
     // Formats
 
-    /// The genesis and evidence bundles start with eight zero bytes and the rules' number, and policy files
-    /// state it.
+    /// The encoded genesis and evidence bundles start with eight zero bytes and the rules version number.
+    /// Policy files state that number too.
     is_numbered since 2;
-    /// Consensus may send proposal outlines, which name command batches instead of containing them, and may
-    /// write checksums to its journal. The oldest releases cannot read either.
+    /// Consensus may send proposals that refer to command batches instead of containing them, and may write
+    /// checksums to its journal. The oldest releases can read neither.
     allows_outlines_and_checksums since 2;
     /// Before a view change, a PBFT replica announces that it suspects the leader, without yet leaving the
     /// view. Earlier releases cannot decode these messages (PBFT-V7).
     suspects_before_view_changes since 3;
-    /// The database stores large windows as arrays and has a size limit by default.
+    /// The database stores a window with many series as arrays, and the database's size is limited by
+    /// default.
     packs_large_windows since 2;
 
     // Ingestion
 
-    /// The monitor accepts lineage events.
+    /// Replicas accept OpenLineage events as telemetry.
     accepts_lineage since 2;
-    /// Remote write learns the types of metrics from Prometheus' metadata.
+    /// The Prometheus remote write receiver takes the types of metrics from the metadata that Prometheus
+    /// sends.
     reads_prometheus_metadata since 2;
-    /// Remote write drops the labels that distinguish a pair of Prometheus servers, so both feed one series
-    /// (REMOTE-6).
+    /// The Prometheus remote write receiver drops the labels that distinguish the two servers of a
+    /// high-availability pair, so both feed the same series (REMOTE-6).
     drops_prometheus_replica_labels since 2;
     /// A small decrease of a counter is not treated as a counter reset. Under earlier rules, every decrease
     /// is.
@@ -156,8 +159,8 @@ capabilities! {
     has_fixed_default_grace since 2;
     /// The tolerated clock skew has an upper limit. Under earlier rules, it is the whole grace period.
     caps_clock_tolerance since 2;
-    /// The statistic that a policy reads decides the type of a remote-write metric that has no metadata
-    /// (REMOTE-7).
+    /// If a metric arrives by Prometheus remote write without metadata, its type is inferred from the
+    /// statistic that a policy computes from it (REMOTE-7).
     policies_decide_metric_types since 3;
 
     // Reports
@@ -165,63 +168,66 @@ capabilities! {
     /// A report lists the sources whose samples it missed, and stays valid for all other sources. Under
     /// earlier rules, any missed sample invalidates the whole report.
     reports_name_missed_sources since 2;
-    /// A report lists the sources for which a relay has not confirmed delivery, instead of treating them as
-    /// silent (MERGE-11).
+    /// A report lists the sources for which a relay has not confirmed that all samples were delivered. A lack
+    /// of samples then does not imply that those sources sent none (MERGE-11).
     reports_name_unconfirmed_sources since 2;
-    /// A sample that is rejected by the limit on samples or sources counts as missed.
+    /// If a replica drops a sample because it has reached its limit on samples or sources, its report states
+    /// that samples may be missing.
     counts_overflow_as_missed since 2;
-    /// A report carries only the series that policies and targets refer to, and the state stores the recent
-    /// versions of that set (MERGE-12).
+    /// A report carries only the series that policies and targets refer to. The replicated state stores the
+    /// recent versions of that series filter (MERGE-12).
     reports_carry_a_selection since 2;
-    /// Sources that policies name get space in a report first. Under earlier rules, all sources take turns.
+    /// When a report is filled, the series of sources that policies name are added first. Under earlier
+    /// rules, all sources are served round-robin.
     reports_put_named_sources_first since 2;
     /// When a report is full, each source's quota limits its number of series as well as its bytes.
     report_quotas_count_series since 2;
-    /// A selector matches attributes of different types that print alike, such as `429` and `"429"`
-    /// (MERGE-10).
+    /// A series selector matches attribute values of different types if their text is the same, such as `429`
+    /// and `"429"` (MERGE-10).
     selectors_compare_as_text since 2;
     /// If a report may lack samples, it is still merged, and its value is treated as a bound on the true
     /// value (MERGE-14).
     partial_values_are_bounds since 3;
-    /// Reports keep a histogram's explicit bounds, minimum and maximum, and a quantile is its bucket's range
-    /// (MERGE-15).
+    /// Reports keep a histogram's explicit bounds, minimum and maximum. A quantile is given as the value
+    /// range of the bucket that contains it (MERGE-15).
     quantiles_are_intervals since 3;
-    /// If only some of a metric's series export in a window, the report lists the others, so that sums can
-    /// account for them (MERGE-17).
+    /// If only some of a metric's series have samples in a window, the report also lists those without
+    /// samples, so that sums over the metric can account for them (MERGE-17).
     reports_await_series since 3;
-    /// Lineage follows OpenLineage's naming conventions, accepts late events, and joins the runs of one
-    /// statement.
+    /// Data lineage follows OpenLineage's naming conventions, accepts late events, and merges the runs that
+    /// belong to one statement.
     joins_lineage_names_and_runs since 3;
 
     // Analysis
 
     /// Policies may use `for_each` and `over`.
     policies_have_for_each_and_over since 2;
-    /// `outlier`, `frozen` and `sensitivity` exist, and the tunable detectors also serve `novelty`, `holt`
-    /// and `range`.
+    /// Policies may use the `outlier` and `frozen` detectors and the `sensitivity` setting. `novelty`, `holt`
+    /// and `range` are implemented by detectors that support `sensitivity`.
     has_tunable_detectors since 2;
-    /// Each source and each detector instance has its own hourly budget for a kind of finding, instead of all
-    /// sharing one.
+    /// The hourly limit on detector findings of each kind applies separately to each source, and to each
+    /// target of a detector policy with `for_each`. Under earlier rules, all policies share one limit.
     budgets_findings_per_source since 2;
     /// The time for which a condition has held is measured up to the last sample, so repeating an old value
     /// in later windows does not extend it (ANA-T2).
     holds_by_measured_time since 2;
-    /// A capacity model learns no rate from its first samples, and drops the rate when arrivals stop (ANA-C2,
-    /// ANA-C9).
+    /// A capacity model ignores its first samples when it learns the job arrival rate, and discards the
+    /// learned rate when jobs stop arriving (ANA-C2, ANA-C9).
     tracks_last_arrival since 2;
-    /// A capacity model forecasts at most twice the current rate (ANA-C3).
+    /// A capacity model forecasts at most twice the current job arrival rate (ANA-C3).
     caps_forecast_rise since 2;
     /// A capacity model recommends at least one slot while jobs are waiting (ANA-C8).
     keeps_a_slot_for_backlog since 2;
-    /// A capacity model keeps what it learned when its settings change but its series do not (ANA-W7).
+    /// When a capacity model's settings change, it keeps what it has learned, as long as it still reads the
+    /// same series (ANA-W7).
     keeps_retuned_capacity_models since 2;
     /// A symptom starts or ends only when the entire range of values merged from the reports crosses the
     /// threshold. Under earlier rules, the median decides (ANA-T1, ANA-X3).
     symptoms_follow_the_whole_interval since 3;
     /// Policies may use `inactive` (FOLD-R8).
     has_inactivity_condition since 3;
-    /// After a window with unknown data, the silence must again last for the full period before an absence is
-    /// reported (ANA-A5).
+    /// After a window in which samples may have been missed, a series must again have no samples for the full
+    /// period before its absence is reported (ANA-A5).
     absence_is_proven_again since 3;
 
     // Targets
@@ -231,25 +237,28 @@ capabilities! {
     /// A plan without a receipt counts as a change in progress until it is put on hold. Its target then gets
     /// no plans for a backoff period (FOLD-S7, FOLD-S8).
     withdraws_unanswered_plans since 3;
-    /// A template stops when its plans fail or are undone on several targets (FOLD-S9).
+    /// A policy with `for_each` stops issuing plans when its plans fail or are undone on several targets
+    /// (FOLD-S9).
     halts_templates since 3;
-    /// If a policy that counts events pauses a target, the pause is never evaluated as harmful. Any pause is
-    /// rolled back only if its policy requests that (FOLD-E11, PLAN-15).
+    /// If a policy that counts events pauses a target, that plan is never evaluated as having made things
+    /// worse. A plan that pauses a target is rolled back only if its policy opts in (FOLD-E11, PLAN-15).
     protects_pauses since 3;
-    /// Heads carry the `stale_after` setting and the digest of their shard's roster, which lists the targets'
-    /// owners, agent keys and labels (FOLD-H4).
+    /// Heads carry the `stale_after` setting, and the digest of the list of owners, agent keys and labels of
+    /// their shard's targets (FOLD-H4).
     heads_carry_rosters since 3;
 
     // The fold
 
-    /// Operators can change targets, sources and timing parameters within an epoch (FOLD-O17). The state
-    /// therefore stores these, followed by the sliding event counts of policies with `over`.
+    /// Operators can change targets, sources and timing parameters within an epoch (FOLD-O17). The encoded
+    /// replicated state therefore includes this configuration, followed by the sliding-window event counts of
+    /// policies with `over`.
     reconfigures_within_an_epoch since 2;
     /// Targets may have labels and a `mode`.
     targets_have_labels_and_mode since 2;
     /// One request can change the agent keys of many targets.
     changes_agents_in_bulk since 2;
-    /// A policy change is refused if a policy's step exceeds what its target allows.
+    /// A change of policies is refused if a policy would change its target by more than the target's
+    /// `max_step`.
     checks_policy_steps since 2;
     /// A plan is refused if its target's limits have changed or the target is in shadow mode (FOLD-F6).
     checks_plan_limits since 2;
@@ -257,22 +266,25 @@ capabilities! {
     refuses_duplicate_plans_first since 2;
     /// A block yields at most one head per shard, instead of one for each change (FOLD-H3).
     derives_heads_per_block since 2;
-    /// Evidence of a proposal with an invalid certificate identifies the invalid signature (FOLD-V5).
+    /// Evidence that a proposal has an invalid certificate includes the index of the invalid signature in
+    /// that certificate (FOLD-V5).
     evidence_names_the_false_signature since 2;
-    /// Replicas sign conduct statements, the state stores their conduct, and operators can send conduct
-    /// requests.
+    /// Replicas sign counters about their peers' behaviour, the replicated state tracks each replica's
+    /// conduct, and operators can request actions such as quarantines and drills.
     tracks_conduct since 2;
-    /// A root that does not change the rules can be ordered without a quorum of replicas accepting it first.
+    /// A root that keeps the same rules version can be committed without a quorum of replicas first
+    /// confirming that they support it.
     orders_roots_without_acceptance since 2;
     /// The next root may change the parameters.
     roots_change_parameters since 2;
-    /// A replica loses no standing because a source sends it more series than the others, or nothing at all
-    /// (MERGE-16).
+    /// A replica's standing does not drop merely because a source sends it more series than it sends to other
+    /// replicas, or sends it nothing (MERGE-16).
     excuses_uneven_telemetry since 3;
-    /// A new target takes the slot of a removed one, and every added target starts without a plan (FOLD-F8,
+    /// A new target reuses the index of a removed one, and every added target starts without a plan (FOLD-F8,
     /// FOLD-F9).
     reuses_target_slots since 3;
-    /// Agents of earlier releases cannot follow these rules, so a cluster moves to them only on request.
+    /// Agents of earlier releases do not support these rules, so a cluster upgrades to them only when that is
+    /// explicitly requested.
     requires_upgraded_agents since 3;
 }
 

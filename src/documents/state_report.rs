@@ -12,11 +12,12 @@ use quorate_types::{
 /// The DSSE type of a state report.
 pub const STATE_REPORT_TYPE: &str = "application/vnd.quorate.state-report.v1+json";
 
-/// The maximum number of targets in one report, which keeps it within the 64 KiB document limit.
+/// The maximum number of targets in one state report from an agent, which keeps the report within the 64 KiB
+/// document limit.
 pub const MAX_REPORTED_TARGETS: usize = 192;
 
-/// How long a report stays valid after it is signed. Without this limit, a replica could hold a report and
-/// submit it much later.
+/// How long an agent's state report stays valid after it is signed. Without this limit, a replica could hold
+/// the report back and submit it much later.
 pub const STATE_REPORT_LIFETIME: Millis = Millis::from_secs(120);
 
 /// The result of an agent reading a target's state.
@@ -36,7 +37,8 @@ pub enum TargetReadResult {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TargetObservation {
-    /// The sequence number of the target's newest plan in the agent's head, or 0.
+    /// The sequence number of the target's newest plan according to the agent's newest head, or 0 if there is
+    /// none.
     pub seq: CycleNumber,
     /// The time at which the read started, by the agent's clock.
     pub at: UnixMillis,
@@ -54,7 +56,7 @@ pub struct StateReport {
     pub cluster: Digest,
     /// The time of signing, by the agent's clock.
     pub at: UnixMillis,
-    /// At most [`MAX_REPORTED_TARGETS`] observations.
+    /// The observed state of each target, for at most [`MAX_REPORTED_TARGETS`] targets.
     pub targets: BTreeMap<TargetId, TargetObservation>,
 }
 
@@ -94,7 +96,7 @@ impl VerifiedStateReport {
             .map_err(|error| ReceiptError::Body(error.to_string()))?;
         if report.v != 1 || report.targets.len() > MAX_REPORTED_TARGETS {
             return Err(ReceiptError::Body(format!(
-                "expected version 1 and at most {MAX_REPORTED_TARGETS} targets"
+                "a state report must have format version 1 and at most {MAX_REPORTED_TARGETS} targets"
             )));
         }
         let keys: BTreeMap<KeyId, &PublicKey> =
@@ -109,7 +111,7 @@ impl VerifiedStateReport {
         Ok(Self { report, signer, envelope })
     }
 
-    /// Returns the body. The signer need not be bound to all of its targets.
+    /// Returns the state report's body. It may list targets for which the signer is not an authorized agent.
     #[must_use]
     pub const fn report(&self) -> &StateReport {
         &self.report

@@ -27,8 +27,8 @@ use quorate_types::{CycleNumber, Digest, Epoch, HeadNumber, KeyId, Shard, Signat
 /// without an agent. It is not used for authentication.
 pub const TARGET_HEADER: &str = "quorate-target";
 
-/// The header in which an agent with many targets sends its key ID instead of a target name. Replicas then
-/// count it as the agent of every target that the key is bound to.
+/// The HTTP header in which an agent with many targets sends its key ID instead of a target name. Replicas
+/// then record that every target that accepts this key has a live agent.
 pub const AGENT_HEADER: &str = "quorate-agent";
 
 /// The header in which an agent lists its newest head number for each shard, starting at shard 0, such as
@@ -68,7 +68,8 @@ pub struct Feed {
     roots: Roots,
     heads: BTreeMap<Shard, Arc<Certified<Head>>>,
     plans: BTreeMap<TargetId, TargetPlans>,
-    /// The targets with an evictable plan, ordered by the cycle in which that plan was superseded.
+    /// The targets that have an old plan that can be evicted from memory, ordered by the control cycle in
+    /// which that plan was superseded.
     evictable: BTreeSet<(CycleNumber, TargetId)>,
     /// The newest shadow-mode plan of each policy, by policy name.
     advice: BTreeMap<String, Arc<Certified<Advice>>>,
@@ -89,13 +90,15 @@ pub struct RestoredDocuments {
 }
 
 impl Feed {
-    /// Creates a feed for these targets, with one root.
+    /// Creates an empty store of the documents that a replica serves to agents, for these targets and one
+    /// root.
     #[must_use]
     pub fn new(root: VerifiedRoot, targets: impl IntoIterator<Item = TargetId>) -> Self {
         Self::with_roots(Roots::new(root), targets)
     }
 
-    /// Creates a feed for these targets, with a chain of roots.
+    /// Creates an empty store of the documents that a replica serves to agents, for these targets and a chain
+    /// of roots.
     #[must_use]
     pub fn with_roots(roots: Roots, targets: impl IntoIterator<Item = TargetId>) -> Self {
         Self {
@@ -117,7 +120,7 @@ impl Feed {
         }
     }
 
-    /// Serves exactly these targets, and drops the plans of all others.
+    /// Replaces the set of targets whose plans are served, and drops the plans of all other targets.
     pub fn set_targets(&mut self, targets: BTreeSet<TargetId>) {
         let removed: Vec<_> =
             self.plans.keys().filter(|target| !targets.contains(*target)).cloned().collect();
@@ -184,7 +187,8 @@ impl Feed {
         self.evictable.extend(plans.eviction_cycle().map(|cycle| (cycle, target.clone())));
     }
 
-    /// Drops history until the feed fits its budget, or only current documents are left.
+    /// Drops superseded plans and old evidence bundles until the stored documents fit into the memory budget,
+    /// or only current documents are left.
     fn evict(&mut self) {
         while self.bytes > self.budget_bytes {
             if let Some((_, target)) = self.evictable.pop_first() {
@@ -207,8 +211,8 @@ impl Feed {
         newest.into_iter().for_each(|plan| self.insert_plan(plan));
     }
 
-    /// Adds the documents that were served before a restart, oldest first, alongside the newest plans from
-    /// the restored state.
+    /// Adds the plans and evidence bundles that the replica served before it restarted, oldest first. The
+    /// newest plans, which were already restored from the replicated state, are kept.
     pub fn restore(&mut self, documents: RestoredDocuments) {
         documents.bundles.into_iter().for_each(|bundle| self.keep_bundle(bundle));
         documents.plans.into_iter().for_each(|plan| self.insert_plan(Arc::new(plan)));
@@ -311,8 +315,8 @@ impl Feed {
 struct TargetPlans {
     /// The plans, oldest first.
     kept: VecDeque<Arc<Certified<Plan>>>,
-    /// The sequence number of the plan that the served head names. A head is certified after its plans are
-    /// logged, so a newer plan may already exist.
+    /// The sequence number of this target's plan in the newest head that the replica serves. A head is
+    /// certified after its plans are logged, so a newer plan may already exist.
     named: CycleNumber,
 }
 
@@ -336,8 +340,9 @@ impl TargetPlans {
         self.superseded_plans().position(|plan| plan.document().seq != self.named)
     }
 
-    /// Returns the cycle in which the next plan to evict was superseded. The plan's own age is irrelevant,
-    /// because an agent may still need a month-old plan that was replaced a second ago.
+    /// Returns the control cycle in which this target's oldest evictable plan was superseded. Eviction is
+    /// ordered by that cycle and not by the plan's age, because an agent may still need a month-old plan that
+    /// was replaced a second ago.
     fn eviction_cycle(&self) -> Option<CycleNumber> {
         self.kept.get(self.next_to_evict()? + 1).map(|successor| successor.document().seq)
     }
@@ -351,7 +356,8 @@ impl TargetPlans {
     }
 }
 
-/// Estimates a document's memory. The body counts twice, because it is held both as signed bytes and parsed.
+/// Estimates how many bytes of memory a document uses. The body counts twice, because it is held both as
+/// signed bytes and in parsed form.
 fn estimate_bytes<T: QuorumDocument>(document: &Certified<T>) -> usize {
     let signatures = document.signers().len() * (2 * size_of::<KeyId>() + size_of::<Signature>());
     size_of::<Certified<T>>() + 2 * document.envelope().unverified_body().len() + signatures
@@ -447,7 +453,7 @@ mod tests {
         feed.plans(target).into_iter().flatten().map(|plan| plan.document().seq.number()).collect()
     }
 
-    /// Returns a feed for three targets whose budget holds two older plans.
+    /// Returns a `Feed` for three targets, with a memory budget that has space for two superseded plans.
     fn small_feed() -> (Feed, [TargetId; 3]) {
         let targets = ["a", "b", "c"].map(|name| TargetId::new(name).expect("a valid name"));
         let budget_bytes = 2 * estimate_bytes(&certified_plan(&plan_of(&targets[0], 10)));

@@ -40,8 +40,8 @@ const MAX_STATEMENT_BYTES: usize = 768;
 /// The maximum size of an evidence document, in bytes: its base64-encoded certificates plus the other fields.
 pub const MAX_EVIDENCE_DOCUMENT_BYTES: usize = MAX_CERTIFICATES_BYTES / 3 * 4 + 8 * 1024;
 
-/// The number of proofs of each kind that are kept per replica. More would prove nothing new, and the limit
-/// stops a replica that breaks a rule in every view from filling the log or the state.
+/// How many pieces of evidence of each kind are kept per replica. More would prove nothing new, and the limit
+/// stops a replica that violates the protocol in every view from filling the log or the replicated state.
 pub const MAX_PROOFS: usize = 4;
 
 const NO_PROTOCOL: u8 = 0;
@@ -71,10 +71,11 @@ pub enum EvidenceKind {
     DoubleProposal,
     /// Two timeouts for the same view with different highest certificates.
     DoubleTimeout,
-    /// Two different telemetry reports, or two different conduct statements, for the same window.
+    /// Two different telemetry reports for the same window, or two different sets of counters about peers'
+    /// conduct for the same window.
     DoubleReport,
-    /// Two different signatures of approval for the same subject. The subject is a plan or shadow-mode plan
-    /// in one control cycle, or a head with a given number.
+    /// Signatures on two different versions of the same document: a plan or shadow-mode plan in one control
+    /// cycle, or a head with a given number.
     DoubleEndorsement,
     /// A proposal that has an invalid certificate, comes from a replica that is not the leader, or lacks a
     /// certificate that justifies its view.
@@ -91,7 +92,8 @@ impl EvidenceKind {
     }
 }
 
-/// The subject of a statement. An honest replica signs at most one statement of each kind per subject.
+/// What a signed message is about, such as a view, a window or a height. An honest replica signs at most one
+/// message of each kind for each such subject.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub enum StatementSlot {
     /// A consensus view.
@@ -186,15 +188,16 @@ pub enum EvidenceError {
     /// A signature does not verify.
     #[error("a signature of {0} does not verify")]
     BadSignature(ReplicaIndex),
-    /// The statements do not contradict each other: they are equal, have different subjects, or may both be
-    /// signed.
-    #[error("the statements do not contradict each other")]
+    /// The two signed messages do not contradict each other: they are equal, they are about different views,
+    /// windows or documents, or the protocol allows signing both.
+    #[error("the two signed statements do not contradict each other, so they prove no offence")]
     NoContradiction,
-    /// The two statements are not sorted by their bytes.
+    /// The two signed messages in the evidence are not in their canonical order, which is sorted by their
+    /// bytes.
     #[error("the two statements must be sorted by their bytes")]
     OutOfOrder,
     /// The certificates differ from those that the proposal's signature covers.
-    #[error("the certificates differ from those that the proposal's signature covers")]
+    #[error("the certificates in the evidence differ from those that the proposal's signature covers")]
     OtherCertificates,
     /// The proposal's certificates are valid, so there is no offence.
     #[error("the proposal's certificates are valid, so it proves no offence")]
@@ -221,8 +224,8 @@ impl VerifiedEvidence {
     /// Verifies evidence. If `index` is given, it checks only the signature at that index in a proposal's
     /// certificates.
     ///
-    /// The accuser must then locate the invalid signature, so bogus evidence costs at most two signature
-    /// checks.
+    /// The replica that submits the evidence must then locate the invalid signature, so bogus evidence costs
+    /// a verifier at most two signature checks.
     ///
     /// # Errors
     /// The same as [`Self::verify`].
@@ -257,7 +260,8 @@ impl VerifiedEvidence {
         })
     }
 
-    /// Returns the offender, the kind of offence and the subject that the evidence proves.
+    /// Returns what the evidence proves: the offender, the kind of offence, and the view, window or document
+    /// that the offence concerns.
     #[must_use]
     pub fn claim(&self) -> EvidenceClaim {
         EvidenceClaim { offender: self.offender(), kind: self.kind, slot: self.slot.clone() }
@@ -275,7 +279,7 @@ impl VerifiedEvidence {
         self.kind
     }
 
-    /// Returns the subject of the offending statements.
+    /// Returns what the offending messages were signed for, such as a view, a window or a height.
     #[must_use]
     pub const fn slot(&self) -> &StatementSlot {
         &self.slot
@@ -317,8 +321,8 @@ impl VerifiedEvidence {
     /// Parses an evidence document and verifies it against the committee.
     ///
     /// # Errors
-    /// Returns an [`EvidenceError`] if the document is invalid, or if its claim differs from what its
-    /// statements prove.
+    /// Returns an [`EvidenceError`] if the document is invalid, or if the offence that it names differs from
+    /// what its signed messages prove.
     pub fn from_json(bytes: &[u8], committee: &Committee) -> Result<Self, EvidenceError> {
         check_size("the document", bytes.len(), MAX_EVIDENCE_DOCUMENT_BYTES)?;
         let malformed = |error: StrictJsonError| EvidenceError::Malformed(error.to_string());
@@ -410,7 +414,7 @@ impl EvidenceDocument {
                 Ok(Evidence::InvalidCertificate { offender, proposal: proposal.decode()?, certificates })
             }
             _ => Err(EvidenceError::Malformed(
-                "expected either two statements, or one statement with certificates".to_owned(),
+                "evidence must contain either two signed statements, or one statement with certificates".to_owned(),
             )),
         }
     }
@@ -433,7 +437,7 @@ pub struct EvidenceClaim {
     pub offender: ReplicaIndex,
     /// The alleged kind of offence.
     pub kind: EvidenceKind,
-    /// The subject of the statements.
+    /// What the offending messages were signed for, such as a view, a window or a height.
     pub slot: StatementSlot,
 }
 
@@ -487,9 +491,9 @@ pub fn is_supported_by_rules(evidence: &Evidence, rules: Rules) -> bool {
     })
 }
 
-/// Returns whether the signer was entitled to make the proposal, assuming that its certificates are valid. It
-/// must be the view's leader, and the certificates must justify entering the view (HS-B2). Returns `true` for
-/// other kinds of evidence.
+/// For evidence about a proposal, returns whether the signer was allowed to propose, assuming that the
+/// proposal's certificates are valid. The signer must be the view's leader, and the certificates must justify
+/// entering the view (HS-B2). Returns `true` for other kinds of evidence.
 #[must_use]
 pub fn is_proposer_entitled(evidence: &Evidence, committee: &Committee) -> bool {
     let Evidence::InvalidCertificate { offender, proposal, certificates } = evidence else { return true };
@@ -507,7 +511,8 @@ pub fn is_proposer_entitled(evidence: &Evidence, committee: &Committee) -> bool 
     committee.size().leader(view) == *offender && (precedes(justify.view) || entry.is_some_and(enters_by))
 }
 
-/// Decodes a statement, and returns its subject and the offence that signing two such statements would be.
+/// Decodes a signed message. Returns what it was signed for, such as a view or a window, and the kind of
+/// offence that two different messages for that subject would prove.
 fn classify_statement(
     signed: &SignedStatement,
     offender: ReplicaIndex,
@@ -626,8 +631,8 @@ pub fn first_invalid_signature(evidence: &Evidence, committee: &Committee) -> Op
 /// Returns the distinct signatures to verify in a proposal's certificates, or `None` if the certificates are
 /// invalid regardless of their signatures.
 ///
-/// Duplicates are common, because the highest certificate in a timeout certificate is usually the proposal's
-/// justification too.
+/// Duplicates are common, because the highest quorum certificate in a timeout certificate is usually also the
+/// certificate of the proposed block's parent.
 fn signatures_to_verify(
     certificates: &[u8],
     committee: &Committee,

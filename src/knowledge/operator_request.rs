@@ -70,13 +70,14 @@ pub enum OperatorAction {
         /// Whether the newest plan is put on hold or withdrawn.
         mode: StopMode,
     },
-    /// Resume these targets by removing this operator's stops. An operator of a target's owner removes the
-    /// stops of all operators. A stop remains if `seen` does not list it or lists an older counter for it.
+    /// Resume these targets by removing the stops that this operator issued. An operator of a target's owner
+    /// also removes the stops of all other operators. Only stops that the signer has seen are removed: `seen`
+    /// must list each stop's operator with a counter at least as high as the stop's.
     Resume {
         /// The targets to resume.
         targets: TargetSelection,
-        /// For each operator whose stops are lifted, the counter of that operator's latest stop that the
-        /// signer has seen.
+        /// For each operator whose stops are to be removed, the counter of that operator's latest stop that
+        /// the signer has seen.
         seen: BTreeMap<KeyId, u64>,
     },
     /// Authorize an agent key to sign receipts for the target.
@@ -188,14 +189,14 @@ pub enum AllTargets {
     All,
 }
 
-/// What a stop does with the target's newest plan.
+/// The effect that stopping a target has on its newest plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum StopMode {
     /// Agents apply no new plans and keep the changes already applied.
     Hold,
-    /// The newest plan is withdrawn as well.
+    /// Agents apply no new plans, and the target's newest plan is also withdrawn.
     Revoked,
 }
 
@@ -490,7 +491,7 @@ mod tests {
         }
     }
 
-    /// Builds a resume action that lists the stops by ana and bea.
+    /// Builds a request to resume targets that the test operators Ana and Bea have stopped.
     fn resume() -> OperatorAction {
         let seen =
             operator_keys().into_iter().zip([7, u64::MAX]).map(|(key, counter)| (key.public().id(), counter));

@@ -17,8 +17,9 @@ use crate::{
 };
 use quorate_types::UnixMillis;
 
-/// The number of earlier accesses in a workflow that are searched for an upstream task's read or delete,
-/// which forms one change together with a later write.
+/// How many of a workflow's earlier accesses to a data set are searched when it writes that data set. The
+/// search looks for a read or delete by an upstream task, which is treated as one change together with the
+/// write.
 const MAX_EARLIER_ACCESSES: usize = 16;
 
 /// The end time used for an access that has not ended.
@@ -34,11 +35,11 @@ pub(crate) struct DatasetAccess<'a> {
     pub(crate) effect: TableEffect,
     pub(crate) read_version: Option<&'a str>,
     pub(crate) written_version: Option<&'a str>,
-    /// An upstream task that read or deleted the rows that this access writes. Other workflows see the two as
-    /// one access.
+    /// An earlier access by an upstream task that read or deleted the rows that this access writes. When
+    /// checking for races with other workflows, the two accesses are treated as one.
     pub(crate) opening: Option<UpstreamAccess<'a>>,
-    /// Whether this access is a delete that a downstream task refills. The downstream access then represents
-    /// both.
+    /// Whether this access deletes rows that a downstream task then inserts again. The downstream task's
+    /// access then represents both the delete and the insert.
     pub(crate) is_refilled: bool,
     /// Whether the run has yet to report the SQL statement that shows how it writes.
     pub(crate) awaits_sql: bool,
@@ -110,8 +111,8 @@ impl<'a> DatasetAccess<'a> {
         self.opening.as_ref().map_or(self.from, |opening| opening.from)
     }
 
-    /// Returns the combined effect of this access and a later one in its workflow, if they are two halves of
-    /// one change.
+    /// Returns the combined effect of this access and a later one in the same workflow, if together they form
+    /// one change: a read followed by an update, or a delete followed by an insert.
     fn combine_with_later(&self, later: &Self) -> Option<UpstreamAccess<'a>> {
         let (how, rows) = later.effect.write.clone()?;
         let mut together = TableEffect { is_locked: false, is_atomic: false, ..self.effect.clone() };
@@ -167,8 +168,8 @@ pub(crate) fn accesses_by_dataset<'a>(
     all
 }
 
-/// Maps each symlink to its data set, under rules 2. If two names link to each other, the one that sorts
-/// first is kept.
+/// Maps each alternative name from an OpenLineage `symlinks` facet to its data set. It is used under rules 2.
+/// If two names link to each other, the one that sorts first is kept.
 fn symlink_targets(runs: &Runs) -> BTreeMap<&Dataset, &Dataset> {
     let mentions = runs.valid_runs().flat_map(|run| &run.facts.mentions);
     let pairs: BTreeSet<_> =

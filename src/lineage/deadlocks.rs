@@ -22,7 +22,7 @@ use crate::{
 };
 use quorate_types::{Millis, UnixMillis};
 
-/// The time within which a scheduler assigns a freed slot to a waiting task.
+/// The time within which a workflow scheduler is expected to give a freed pool slot to a waiting task.
 const SLOT_HANDOVER_TIME: Millis = Millis::from_secs(10);
 
 /// The maximum number of tasks in a hazard's example trace.
@@ -49,7 +49,8 @@ struct WaitNode<'a> {
     waits_for: BTreeSet<usize>,
 }
 
-/// Returns one hazard for each pool that has a stuck task in a snapshot of the engine's pools.
+/// Returns one deadlock hazard for each pool that has a task that can never start or finish, according to a
+/// snapshot of a workflow engine's pools.
 pub(crate) fn find_in_pools(asked: &LineageEvent, sensors: &[&LineageRun]) -> Vec<Hazard> {
     let EventContent::Pools(pools) = &asked.content else { return Vec::new() };
     let nodes = build_wait_graph(asked, pools, sensors);
@@ -151,7 +152,7 @@ fn build_hazard(
     let name = nodes[first].pool.name.clone();
     let remedy = match nodes[first].sensor {
         None => format!("add a slot to pool {name}, and make its sensors deferrable or reschedule them"),
-        Some(_) => "deadlock: the sensors wait for each other; fail one of them".to_owned(),
+        Some(_) => "deadlock: the sensor tasks wait for each other; mark one of them as failed".to_owned(),
     };
     let pool = Dataset { namespace: asked.run.namespace.clone(), name };
     let mut hazard = Hazard::new(HazardKind::WaitingCircle, Confidence::Observed, pool, remedy);

@@ -20,11 +20,13 @@ use crate::{
     subset,
 };
 
-/// The maximum number of events in a request body. The largest allowed body holds fewer valid events.
+/// The maximum number of events in a request body. Even a body of the maximum size cannot hold this many
+/// valid events.
 const MAX_EVENTS: usize = 200_000;
 
-/// The maximum decoded size of a body's events, unless the body itself is larger. Decoding can expand a body,
-/// because a sensor repeats a workflow's name for each task that it waits for.
+/// The maximum size of a request's events after decoding. For a body that is larger than this, the limit is
+/// the body's size. Decoding can expand a body, because an Airflow sensor repeats a workflow's name for each
+/// task that it waits for.
 const MAX_DECODED_BYTES: usize = 32 * 1024 * 1024;
 
 /// The maximum length of a name in bytes. It matches the key length limit of object stores.
@@ -43,7 +45,8 @@ pub enum BadBody {
     #[error("the body is not valid UTF-8")]
     NotText,
     /// The body has too many events, or its decoded events are too large.
-    #[error("the body has more than {MAX_EVENTS} events, or 32 MiB of names; split it into smaller requests")]
+    #[error("the body has more than {MAX_EVENTS} events, or its decoded events exceed 32 MiB; split it into \
+         smaller requests")]
     TooMany,
 }
 
@@ -72,7 +75,8 @@ pub enum RejectionCause {
     /// The event is invalid.
     #[error(transparent)]
     Invalid(#[from] BadEvent),
-    /// Earlier events of the request used up the limit on SQL.
+    /// Earlier events in the same request already used up the maximum amount of SQL that is parsed per
+    /// request.
     #[error("the request has more than 1 MiB of SQL; send smaller batches in future")]
     TooMuchSql,
 }
@@ -82,8 +86,8 @@ pub enum RejectionCause {
 pub struct Rejection {
     /// The reason for the rejection.
     pub cause: RejectionCause,
-    /// Under rules 3, a placeholder event, which marks the hazards of the rejected event's data sets as
-    /// unknown. `None` if the event names neither a run nor a data set.
+    /// Under rules 3, a placeholder for the rejected event, which records that hazards on that event's data
+    /// sets may have been missed. `None` if the event names neither a run nor a data set.
     pub placeholder: Option<Box<LineageEvent>>,
 }
 
@@ -388,8 +392,8 @@ fn decode_graph_facts(facets: Json<'_>) -> Result<RunFacts, BadEvent> {
     Ok(facts)
 }
 
-/// Returns whether a trigger rule waits for all upstream tasks. Under other rules, a task may run
-/// concurrently with them.
+/// Returns whether an Airflow trigger rule makes a task wait for all its upstream tasks. With any other
+/// trigger rule, the task may run concurrently with them.
 fn waits_for_all(rule: Json<'_>) -> bool {
     let rule = rule.uppercase_text();
     !rule.starts_with("ONE_") && rule != "ALWAYS"
@@ -404,8 +408,9 @@ fn task_ids(json: Json<'_>) -> Vec<String> {
     ids.filter(|id| (1..=MAX_NAME_BYTES).contains(&id.len())).take(MAX_LISTED).map(str::to_owned).collect()
 }
 
-/// Decodes one input or output of an event. A partition of a directory that also has symlinks yields two
-/// entries: one for the linked table and one for the directory.
+/// Decodes one input or output of an OpenLineage event. If it is a partition of a directory, and a `symlinks`
+/// facet links that directory to a table, two entries are returned: one for the table and one for the
+/// directory.
 fn decode_mentions(
     json: Json<'_>,
     write: Option<Write>,

@@ -19,21 +19,21 @@ pub(crate) const MAX_LISTED: usize = 1_024;
 /// An OpenLineage event, reduced to the fields that the detection rules use.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct LineageEvent {
-    /// The event time in nanoseconds since the Unix epoch. Several steps of a program may fall within one
-    /// millisecond.
+    /// The event time in nanoseconds since the Unix epoch. Nanoseconds are needed because several lock or
+    /// access events of a program may fall within one millisecond.
     pub(crate) nanos: u64,
-    /// The tie-breaker for steps with the same timestamp.
+    /// The sequence number that orders a program's lock and access events if they have the same timestamp.
     pub(crate) sequence: u64,
     pub(crate) run: RunName,
     pub(crate) content: EventContent,
     pub(crate) exclusion: Exclusion,
-    /// Whether dbt sent this event. Only the inbox reads this flag, when the event arrives.
+    /// Whether dbt sent this event. The flag is only read when the event arrives and is buffered.
     #[borsh(skip)]
     pub(crate) is_from_dbt: bool,
 }
 
-/// The reason why an event's run is excluded from detection. `None` and `ClockOff` have the same encoding as
-/// the boolean that replicas save under rules 2.
+/// The reason why an event's run is excluded from hazard detection. The variants `None` and `ClockOff` are
+/// encoded like `false` and `true`, because replicas save a boolean here under rules 2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) enum Exclusion {
     None,
@@ -109,7 +109,8 @@ pub(crate) enum StepOperation {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) struct RunFacts {
     pub(crate) parent: Option<NameHash>,
-    /// The runs that end before this run starts. `before` holds the runs that start after this run ends.
+    /// The runs that end before this run starts. The opposite relation is in the field `before`, which lists
+    /// the runs that start after this run ends.
     pub(crate) after: Vec<NameHash>,
     pub(crate) before: Vec<NameHash>,
     pub(crate) task: Option<AirflowTask>,
@@ -162,8 +163,8 @@ pub struct Dataset {
 }
 
 impl Dataset {
-    /// Returns an alias that is used only to match a table name in SQL to a data set, and never merges two
-    /// data sets. The alias has an empty namespace, unlike any real data set.
+    /// Returns an alias that is used only to match a table name in SQL to a data set. Sharing such an alias
+    /// does not make two data sets the same. The alias has an empty namespace, unlike any real data set.
     pub(crate) fn sql_name(name: &str) -> Self {
         Self { namespace: String::new(), name: name.to_owned() }
     }
@@ -200,7 +201,8 @@ pub(crate) struct PoolSnapshot {
     pub(crate) waiting: Vec<SlotClaim>,
 }
 
-/// The pool slots held by all running tasks of a job, or needed by one of its waiting tasks.
+/// A job's use of a pool: either the slots that all its running tasks hold, or the slots that one of its
+/// waiting tasks needs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) struct SlotClaim {
     pub(crate) job: String,

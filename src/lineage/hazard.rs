@@ -19,7 +19,8 @@ pub enum HazardKind {
     LostUpdate,
     /// A run read a table that was half written.
     ReadWhileWritten,
-    /// A deadlock: sensors hold the pool slots needed by the tasks that they wait for.
+    /// A deadlock: sensor tasks hold all the pool slots while they wait for other tasks, which need those
+    /// slots to run.
     WaitingCircle,
     /// Runs take locks in orders that can deadlock.
     LockOrder,
@@ -34,7 +35,8 @@ pub enum HazardKind {
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Confidence {
-    /// The overlap is usually harmless, or the events do not show whether it happened.
+    /// The runs overlapped in a way that is usually harmless, or the events do not show whether they
+    /// overlapped.
     Possible,
     /// The accesses overlapped in a harmful way.
     Observed,

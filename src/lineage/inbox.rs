@@ -19,8 +19,8 @@ const MAX_WAITING_BYTES: usize = 64 * 1024 * 1024;
 /// The maximum number of events that are remembered to detect duplicates. They add 2.4 MB to the saved state.
 const MAX_SEEN: usize = 100_000;
 
-/// The maximum time that a late START is held while waiting for its end event. It is well within the
-/// retention time of ended runs.
+/// The maximum time for which a run's late START event is buffered while waiting for the run's end event. It
+/// is much shorter than the time for which ended runs are kept.
 const MAX_HOLD: Millis = Millis::from_secs(300);
 
 /// The reason why an event's timestamp is rejected.
@@ -46,7 +46,8 @@ type RunStartTimes = BTreeMap<NameHash, UnixMillis>;
 pub struct EventInbox {
     events: BTreeSet<LineageEvent>,
     bytes: usize,
-    /// The runs that may have late events, or `None` under rules 2.
+    /// The start times of the runs whose events are still accepted if they arrive late. It is `None` under
+    /// rules 2.
     #[borsh(skip)]
     current: Option<RunStartTimes>,
     /// For each run, the arrival times of the first and the last late event from that run or its child runs.
@@ -57,7 +58,8 @@ pub struct EventInbox {
 }
 
 impl EventInbox {
-    /// Copies from the tracker its rules version and the runs that may still send late events (LIVE-6).
+    /// Copies two things from the hazard tracker: its rules version, and the runs that may still send late
+    /// events (LIVE-6).
     pub fn sync_with_tracker(&mut self, tracker: &Tracker) {
         self.current = tracker.uses_rules_3().then(|| {
             let mut current = run_start_times(self.events.iter());
@@ -171,7 +173,7 @@ impl EventInbox {
     }
 
     /// Accepts buffered events that were excluded as too old, if a newer event shows that their run or its
-    /// parent was in progress at the time.
+    /// parent run was in progress at their timestamp.
     fn accept_delayed_events(&mut self) {
         let Some(current) = &self.current else { return };
         let is_explained =
@@ -191,8 +193,8 @@ impl EventInbox {
     }
 }
 
-/// Returns the parent of an event's run. Returns `None` for an Airflow task, because tasks send their events
-/// immediately and not in a late batch.
+/// Returns the parent run of the run that sent this event. Returns `None` for an Airflow task, because the
+/// parent is only used to accept late batches of events, and Airflow tasks send theirs immediately.
 fn parent_of_job(event: &LineageEvent) -> Option<NameHash> {
     let EventContent::Run(_, facts) = &event.content else { return None };
     facts.parent.filter(|_| facts.task.is_none())

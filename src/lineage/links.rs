@@ -41,8 +41,8 @@ impl DatasetLinks {
         self.0 = all.into_iter().take_while(|(pair, at)| keeps(pair, *at)).collect();
     }
 
-    /// Maps each linked name to the representative name of its data set. The links in `mentions` are
-    /// included.
+    /// Maps each name that a `symlinks` facet links to the single name chosen to represent its data set. Uses
+    /// both the stored links and those in `mentions`.
     pub(crate) fn representative_names<'a>(
         &'a self,
         mentions: impl Iterator<Item = &'a [DatasetMention]>,

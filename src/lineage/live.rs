@@ -46,7 +46,8 @@ use crate::{
 };
 use quorate_types::{Millis, UnixMillis};
 
-/// The delay between an event's time and its processing. Airflow posts a START about 3 s late.
+/// The delay between a lineage event's timestamp and its processing, which lets late events arrive. Airflow
+/// posts a START event about 3 s late.
 pub const LAG: Millis = Millis::from_secs(10);
 
 /// The maximum number of open runs. [`MAX_KEPT_BYTES`] limits their total size. Ended runs, program steps,
@@ -58,8 +59,8 @@ const MAX_KEPT_BYTES: usize = 16 * 1024 * 1024;
 /// pools.
 pub(crate) const MAX_DATASETS: usize = 1_000;
 
-/// How long a silent run stays open and an unused data set keeps its series. It exceeds the gap between two
-/// daily runs.
+/// How long a run without new events is still treated as running, and how long an unused data set keeps its
+/// metric series. It exceeds the gap between two daily runs.
 pub(crate) const MAX_SILENCE: Millis = Millis::from_secs(25 * 3_600);
 
 /// How long an ended run is kept under rules 3. A dbt command may report nothing until it ends, and must then
@@ -140,7 +141,7 @@ type GaugeValues = BTreeMap<(SeriesSubject, Dataset), [usize; 4]>;
 #[derive(Default)]
 struct WindowAccumulator {
     since: UnixMillis,
-    /// The runs whose new events may reveal overlaps in the past.
+    /// The runs that received events in this window that may reveal an earlier overlap with other runs.
     updated_runs: BTreeSet<NameHash>,
     first_step: Option<UnixMillis>,
     values: GaugeValues,
@@ -151,7 +152,8 @@ struct WindowAccumulator {
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct TrackerHistory {
     pub(crate) links: DatasetLinks,
-    /// The races among the runs in memory, as of the last window.
+    /// The hashes of the races found up to the last window among the runs still in memory, kept so that they
+    /// are not counted again.
     counted: BTreeSet<NameHash>,
     /// The latest time up to which events may have been missed. It is kept even after the gauges are complete
     /// again.
@@ -172,7 +174,8 @@ pub struct Tracker {
     now: UnixMillis,
     has_events: bool,
     runs: Runs,
-    /// The time up to which ended runs have been evicted. A repeated START must not reopen such a run.
+    /// The time up to which ended runs have been evicted from memory. It is kept so that a duplicate START
+    /// event does not reopen an evicted run.
     forgotten_until: UnixMillis,
     steps: BTreeSet<LineageEvent>,
     /// The latest pool snapshot of each engine.
@@ -320,8 +323,9 @@ impl Tracker {
         }
     }
 
-    /// Returns whether missed events make this side of a race uncertain (LIVE-4). They may have included the
-    /// end of its run or, for a dbt model, its SQL.
+    /// Returns whether one of the two accesses in a race is in doubt because lineage events were missed
+    /// (LIVE-4). The missed events may have included the end of the access's run or, for a dbt model, its
+    /// SQL.
     fn is_uncertain(&self, side: &RaceSide<'_>) -> bool {
         let (run, last_loss) = (side.access.run, self.runs.1.history.last_loss);
         let may_have_ended =
@@ -451,8 +455,8 @@ impl Tracker {
         self.runs.1.history.counted = counted;
     }
 
-    /// Creates series for each data set on which a race may have been missed, and copies every data set's
-    /// values to its aliases.
+    /// Creates gauge series for each data set on which a race may have been missed. Then copies every data
+    /// set's gauge values to the other names by which it is known.
     fn copy_to_aliases(&self, window: &mut WindowAccumulator) {
         let groups = self.runs.representative_names();
         let firsts = window.unknown.iter().filter_map(|name| groups.get(name));
@@ -592,8 +596,8 @@ impl Tracker {
         (kept, dropped)
     }
 
-    /// Returns the runs that must be kept under rules 3 even if they ended before `needed_from`, because they
-    /// may still affect race detection.
+    /// Returns the runs that must stay in memory under rules 3 even if they ended before `needed_from`,
+    /// because they may still affect race detection.
     fn runs_to_retain(&self, needed_from: UnixMillis) -> BTreeSet<NameHash> {
         let runs = || self.runs.0.values().filter(|_| self.uses_rules_3());
         // A run's children and upstream tasks determine how it writes, so a workflow is evicted as a whole.

@@ -31,8 +31,9 @@ const MAX_RUNS: usize = 256;
 /// The maximum number of locks tracked per run at one time.
 const MAX_HELD_LOCKS: usize = 16;
 
-/// The number of runs remembered per pair of locks. [`MAX_CYCLE_LENGTH`] limits the runs in a cycle, and
-/// [`MAX_SEARCHED`] limits the pairs visited per search.
+/// The number of runs that are remembered for each pair of locks that were held at the same time. These runs
+/// are searched for lock-order cycles. [`MAX_CYCLE_LENGTH`] limits the runs in one cycle, and
+/// [`MAX_SEARCHED`] limits the lock pairs visited per search.
 const MAX_RUNS_PER_LOCK_PAIR: usize = 4;
 const MAX_CYCLE_LENGTH: usize = 8;
 const MAX_SEARCHED: usize = 128;
@@ -51,8 +52,8 @@ struct ProgramStep<'a> {
     resource: ResourceName<'a>,
 }
 
-/// A processed step, with its run's logical clock value and the steps that acquired the locks that the run
-/// held.
+/// A processed lock or access event of a program, with the logical clock value of its run. It also lists the
+/// events that acquired the locks that the run held at that time.
 #[derive(Clone)]
 struct ClockedStep<'a> {
     step: ProgramStep<'a>,
@@ -117,8 +118,8 @@ impl Clocks<'_> {
 struct Checker<'a> {
     runs: &'a Runs,
     since: UnixMillis,
-    /// The runs with missing or ambiguous steps, each with its last affected step. `None` means that all
-    /// steps are affected.
+    /// The runs whose lock and access events are missing or ambiguously ordered, each with its last affected
+    /// event. `None` means that all of the run's events are affected.
     unclear: BTreeMap<NameHash, Option<&'a LineageEvent>>,
     clocks: Clocks<'a>,
     held: BTreeMap<NameHash, Vec<ProgramStep<'a>>>,
@@ -127,7 +128,7 @@ struct Checker<'a> {
     found: BTreeMap<(HazardKind, Confidence, ResourceName<'a>), BTreeMap<BTreeSet<NameHash>, Hazard>>,
 }
 
-/// Returns the hazards whose last step is at or after `since`.
+/// Returns the data races and lock-order deadlocks whose last lock or access event is at or after `since`.
 pub(crate) fn find_lock_hazards(
     events: &BTreeSet<LineageEvent>,
     runs: &Runs,
@@ -193,7 +194,7 @@ fn forks_and_joins(
     edges
 }
 
-/// Finds the runs whose steps are missing or ambiguously ordered (LOCK-5).
+/// Finds the runs whose lock and access events are missing or ambiguously ordered (LOCK-5).
 fn find_ambiguous_runs<'a>(
     steps: &[ProgramStep<'a>],
     flaws: &mut Flaws,
@@ -286,7 +287,8 @@ impl<'a> Checker<'a> {
         self.clocks.histories.insert(resource, history);
     }
 
-    /// Returns whether run starts and ends alone order one step before another (LOCK-1).
+    /// Returns whether `earlier` is known to happen before `later` just from the start and end times of their
+    /// runs, without considering locks (LOCK-1).
     fn is_ordered_by_lifetime(&self, earlier: &ProgramStep<'_>, later: &ProgramStep<'_>) -> bool {
         let (first, second) = (self.runs.0.get(&earlier.run), self.runs.0.get(&later.run));
         let (end, start) =
@@ -313,8 +315,8 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Extends `path` until its last run acquires a lock that its first run holds. Returns whether it found
-    /// such a cycle.
+    /// Searches for a lock-order cycle by extending `path`, a chain of nested lock acquisitions, until its
+    /// last run acquires a lock that its first run holds. Returns whether it found a cycle.
     fn find_cycle<'s>(&'s self, path: &mut Vec<&'s ClockedStep<'a>>, budget: &mut usize) -> bool {
         let wanted = path[path.len() - 1].step.resource;
         if path[0].held.iter().any(|lock| lock.resource == wanted) {
@@ -342,7 +344,8 @@ impl<'a> Checker<'a> {
         false
     }
 
-    /// Records a hazard. The last step in `witness` is the one being processed.
+    /// Records a hazard. `witness` lists the lock and access events that show it, ending with the event that
+    /// is being processed.
     fn report(&mut self, kind: HazardKind, witness: &[&ClockedStep<'a>]) {
         if witness.last().is_none_or(|last| last.step.event.at() < self.since) {
             return;
@@ -379,7 +382,7 @@ impl<'a> Checker<'a> {
             hazard.add(event.at(), &event.run, format!("{verb} {}", step.resource.1));
         }
         if let Some(done) = unclear {
-            hazard.note(&done.step.event.run, "has steps that are missing, or whose order is unknown");
+            hazard.note(&done.step.event.run, "has lock, read or write events that are missing, or whose order is unknown");
         }
         found.insert(runs, hazard);
     }

@@ -36,7 +36,8 @@ impl LineageEvent {
         Self { nanos: 0, sequence: 0, run, content, exclusion: Exclusion::Rejected, is_from_dbt: false }
     }
 
-    /// Returns a placeholder that only names data sets. It uses a synthetic run that ends immediately.
+    /// Returns a placeholder for a lost event of which only the data sets are known. It uses a synthetic run
+    /// that ends immediately.
     pub(crate) fn placeholder_for_datasets(mentions: Vec<DatasetMention>) -> Self {
         let run = RunName { key: NameHash::of(&mentions), ..RunName::unknown() };
         Self::placeholder(
@@ -45,7 +46,8 @@ impl LineageEvent {
         )
     }
 
-    /// Returns the placeholder of an event whose time is wrong.
+    /// Converts an event that was rejected for its timestamp into a placeholder, which records that the event
+    /// was lost.
     pub(crate) fn into_skewed_placeholder(self) -> Self {
         let placeholder = match self.content {
             EventContent::Run(phase, facts) => {
@@ -78,8 +80,8 @@ impl LineageEvent {
     }
 }
 
-/// Returns the content of the placeholder for a lost run event. It keeps whether the run ended, the run's
-/// data sets, and the parent run that its SQL may belong to.
+/// Returns the content of the placeholder for a lost run event. The placeholder keeps three things: whether
+/// the run ended, the run's data sets, and its parent run, to which its SQL may belong.
 pub(crate) fn placeholder_content(phase: RunPhase, facts: RunFacts) -> EventContent {
     let phase = if matches!(phase, RunPhase::Complete | RunPhase::Fail) { phase } else { RunPhase::Other };
     let script = facts.script.filter(|_| facts.task.is_none()).map(|_| SqlEffects::empty());
@@ -95,7 +97,8 @@ impl RunName {
 }
 
 impl DatasetMention {
-    /// Returns a mention of a program's resource or of a pool.
+    /// Returns an input or output entry that refers to a pool or to a program's shared resource, instead of a
+    /// table.
     pub(crate) fn for_resource_or_pool(namespace: &str, name: &str) -> Self {
         let dataset = Dataset { namespace: namespace.to_owned(), name: name.to_owned() };
         let spelling = NameHash::of(&dataset);
@@ -103,7 +106,7 @@ impl DatasetMention {
     }
 }
 
-/// A summary of the data sets whose hazards are unknown because events in one request were lost.
+/// A summary of the data sets on which hazards may have been missed, because events in one request were lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LossSummary {
     named: BTreeSet<String>,
@@ -136,7 +139,7 @@ impl LossSummary {
 impl fmt::Display for LossSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.has_gap {
-            return f.write_str("hazards are now unknown for all data sets");
+            return f.write_str("hazards are now unknown for all data sets, because lineage events were lost");
         }
         let named = Vec::from_iter(self.named.iter().map(String::as_str)).join(", ");
         write!(f, "hazards are now unknown for {named}{}", if self.has_more { " and others" } else { "" })

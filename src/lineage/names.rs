@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{Gauge, Version, event::Dataset, rows::RowSet, subset};
 
-/// A canonical data set name, and the rows that the original spelling selects.
+/// A data set's canonical name. If the name as written in the event pointed to a partition, this also holds
+/// the rows in that partition.
 pub(crate) struct CanonicalName {
     pub(crate) dataset: Dataset,
     pub(crate) rows: RowSet,
-    /// The path suffix that selected these rows.
+    /// The trailing part of the data set's path that names a partition, such as `day=1`.
     partition: String,
 }
 
@@ -26,7 +27,7 @@ impl CanonicalName {
     }
 }
 
-/// How a store names its data sets.
+/// The convention by which a storage system names its data sets.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum NamingStyle {
     /// Tables whose names may or may not depend on case.
@@ -212,8 +213,8 @@ fn normalize_name(namespace: String, name: &str) -> CanonicalName {
     CanonicalName { dataset: Dataset { namespace, name }, rows, partition }
 }
 
-/// Repeats each data set's gauges under the other spellings that policies use for it. A policy may name a
-/// namespace, a name, or both.
+/// Copies each data set's gauges under the alternative spellings of its name that policies use. Each entry of
+/// `wanted` is the namespace and the name that a policy selects, and either may be absent.
 pub fn copy_gauges_to_spellings(gauges: &mut Vec<Gauge>, wanted: &BTreeSet<(Option<&str>, Option<&str>)>) {
     fn namespace_and_name(gauge: &Gauge) -> Option<(&str, &str)> {
         let [("dataset", name), ("namespace", namespace)] = &gauge.attributes[..] else { return None };

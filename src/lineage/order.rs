@@ -13,11 +13,12 @@ use crate::{
     run::{LineageRun, Runs},
 };
 
-/// The maximum number of ancestors followed: twice the usual depth of workflow, task, application and job.
+/// The maximum number of parent runs that are followed upwards from a run. It is twice the usual nesting
+/// depth of four: workflow, task, Spark application and Spark job.
 pub(crate) const MAX_ANCESTORS: usize = 8;
 
-/// The base budget of graph edges that all searches together may follow. [`EDGES_PER_RUN`] is added for each
-/// run.
+/// The number of task graph edges that all searches for an order between runs may follow in total.
+/// [`EDGES_PER_RUN`] is added to this budget for each run.
 const BASE_EDGE_BUDGET: usize = 1_000_000;
 const EDGES_PER_RUN: usize = 64;
 
@@ -57,8 +58,8 @@ impl<'a> RunOrder<'a> {
         std::iter::successors(run.facts.parent, |key| self.runs.0.get(key)?.facts.parent).take(MAX_ANCESTORS)
     }
 
-    /// Returns whether the task graph rules out a race between two runs. Once the search budget is exhausted,
-    /// it returns true for any run with dependencies.
+    /// Returns whether the task graph orders two runs, so that they cannot race. Once the limit on graph
+    /// edges to search is reached, it returns true for any run with dependencies.
     pub(crate) fn rules_out_race(&self, one: &LineageRun, other: &LineageRun) -> bool {
         let (one, other) = (self.nodes(one.name.key), self.nodes(other.name.key));
         one.contains(&other[0])

@@ -34,19 +34,22 @@ use crate::{
 };
 use quorate_types::UnixMillis;
 
-/// The maximum number of ongoing accesses of each class (reads, plain appends and other writes) that a new
-/// access is compared with. The most recently started ones are used.
+/// The maximum number of ongoing accesses to a data set that a new access is compared with. The limit applies
+/// separately to reads, plain appends and other writes. The most recently started accesses are used.
 const MAX_COMPARED: usize = 256;
 
-/// The maximum number of races reported between a new access and each class of accesses (reads, plain appends
-/// and other writes). One race is enough for the access to appear in the gauges.
+/// The maximum number of races reported for one new access to a data set. The limit applies separately to
+/// races with reads, plain appends and other writes. One race is enough for the access to appear in the
+/// metrics.
 const MAX_PARTNERS: usize = 16;
 
-/// The pool that Airflow uses for every task that names no pool. It therefore cannot be reduced to one slot.
+/// The pool that Airflow uses for every task that names no pool. Reducing it to one slot is never suggested
+/// as a fix for a race, because that would affect all those tasks.
 const DEFAULT_POOL: &str = "default_pool";
 
-/// One of the two accesses in a race. If it is the second half of a change that an upstream task started, it
-/// includes that task's access where the other side can observe it.
+/// One of the two accesses in a race. If the access completes a change that an upstream task started, such as
+/// a delete followed by an insert, it also includes the upstream task's access, provided that the other run
+/// can observe that.
 #[derive(Clone, Copy)]
 pub(crate) struct RaceSide<'a> {
     pub(crate) access: &'a DatasetAccess<'a>,
@@ -77,7 +80,8 @@ pub(crate) struct RaceSearch {
     pub(crate) is_live: bool,
 }
 
-/// Visits every data set that is written, with its races and whether some pairs were not compared.
+/// Calls a visitor for every data set that is written. The visitor receives the data set's races, and whether
+/// some pairs of accesses were not compared.
 pub(crate) fn visit_races(
     runs: &Runs,
     search: RaceSearch,
@@ -225,8 +229,8 @@ impl<'a> Race<'a> {
         Some(Self { kind, confidence: if is_doubtful { Possible } else { confidence }, sides })
     }
 
-    /// Returns the shared pool that would have prevented the race if it had one slot. A slot is released
-    /// between two tasks, so no pool protects a change that spans tasks.
+    /// Returns the pool that both racing runs use, if limiting it to one slot would have prevented the race.
+    /// Returns `None` if a change spans two tasks, because the slot is released between them.
     pub(crate) fn shared_pool(&self) -> Option<&'a str> {
         let [one, other] =
             self.sides.map(|side| side.access.run.facts.pool.as_deref().filter(|_| side.opening.is_none()));
@@ -237,7 +241,8 @@ impl<'a> Race<'a> {
         let remedy = match self.shared_pool() {
             Some(pool) => format!("reduce pool {pool} to one slot"),
             None if self.sides.iter().any(|side| side.opening.is_some()) => {
-                "run one of these workflows at a time: a pool does not protect a change that spans tasks"
+                "run one of these workflows at a time: a pool does not prevent this race, because the \
+                     change is spread over several tasks"
                     .to_owned()
             }
             None => "put both tasks into one pool with one slot, or make one wait for the other".to_owned(),
@@ -273,24 +278,24 @@ fn add_to_timeline(access: &DatasetAccess<'_>, hazard: &mut Hazard) {
         let what = match ending {
             RunEnding::Completed => "completes",
             RunEnding::Failed => "fails",
-            RunEnding::Retried => "has reported no end, and its retry starts",
-            RunEnding::Orphaned => "has reported no end, and its workflow ends",
-            RunEnding::Abandoned => "has reported no end, and an enclosing run has ended",
+            RunEnding::Retried => "is retried without having reported its end",
+            RunEnding::Orphaned => "has not reported its end when its workflow ends",
+            RunEnding::Abandoned => "has not reported its end, although an enclosing run has ended",
         };
         hazard.add(at, &run.name, format!("{what}{}", version("with", access.written_version)));
     }
     if run.end().is_none() {
-        hazard.note(&run.name, "has reported no end");
+        hazard.note(&run.name, "has not reported its end, so it may still be running");
     }
     match (&run.facts.script, access.write_kind()) {
         (Some(script), _) if !script.is_fully_parsed => {
-            hazard.note(&run.name, "has SQL that cannot be parsed, so this race may be harmless");
+            hazard.note(&run.name, "has SQL that cannot be parsed, so it is unknown whether this race is harmful");
         }
         (Some(_), Some(Write::Unknown)) => {
-            hazard.note(&run.name, "has SQL that does not show how it writes, so this race may be harmless");
+            hazard.note(&run.name, "has SQL that does not show how it writes, so it is unknown whether this race is harmful");
         }
         (None, Some(Write::Unknown)) => {
-            hazard.note(&run.name, "reports no SQL, so this race may be harmless");
+            hazard.note(&run.name, "reports no SQL, so it is unknown whether this race is harmful");
         }
         _ => {}
     }

@@ -44,8 +44,9 @@ pub(crate) struct LineageRun {
     pub(crate) facts: RunFacts,
     /// The time of the run's latest event of any type.
     pub(crate) last_event_at: UnixMillis,
-    /// The times of the run's first and last START events. `runs` and `ends` hold the same for RUNNING and
-    /// end events. These are ranges because Spark starts and completes one run several times.
+    /// The times of the run's first and last START events. A run can have several, because Spark starts and
+    /// completes one run several times. The fields `runs` and `ends` hold the same time range for the run's
+    /// RUNNING events and end events.
     starts: Option<EventTimeRange>,
     runs: Option<EventTimeRange>,
     ends: Option<EventTimeRange>,
@@ -93,7 +94,7 @@ impl LineageRun {
         self.observed_range().is_some() && self.defect().is_none() && self.end().is_none_or(may_report)
     }
 
-    /// Returns the flaw that makes the run's timestamps unusable, if any.
+    /// Returns the data quality problem that makes the run's timestamps unusable, if any.
     pub(crate) fn defect(&self) -> Option<Flaw> {
         let both = self.starts.zip(self.ends);
         if self.exclusion == Exclusion::Rejected {
@@ -124,7 +125,8 @@ impl LineageRun {
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Runs(pub(crate) BTreeMap<NameHash, LineageRun>, #[borsh(skip)] pub(crate) RunContext);
 
-/// The rules version and the tracker's history, which are needed to interpret the events of runs.
+/// The data needed to interpret the events of runs: the rules version, and the history that the live hazard
+/// detector keeps between windows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RunContext {
     pub(crate) version: Version,
@@ -136,7 +138,8 @@ impl Runs {
         self.1.version >= Version::Three
     }
 
-    /// Maps each linked name to the representative name of its data set. The map is empty under rules 2.
+    /// Maps each name that a `symlinks` facet links to the single name chosen to represent its data set. The
+    /// map is empty under rules 2.
     pub(crate) fn representative_names(&self) -> BTreeMap<&Dataset, &Dataset> {
         let runs = self.0.values().filter(|_| self.uses_rules_3());
         self.1.history.links.representative_names(runs.map(|run| &run.facts.mentions[..]))
@@ -184,8 +187,8 @@ impl Runs {
         before != news(run)
     }
 
-    /// Updates each run with what its workflow and retries imply. An inferred end is kept after those runs
-    /// are evicted.
+    /// Updates each run with what can be inferred from its workflow run and its later attempts, such as an
+    /// end that it never reported. An inferred end is kept even after those related runs are evicted.
     pub(crate) fn infer_from_related_runs(&mut self) {
         if self.uses_rules_3() {
             let lost = self.0.values().filter(|run| run.exclusion != Exclusion::None);
@@ -260,7 +263,8 @@ impl Runs {
         self.0.values().filter(|run| run.defect().is_none())
     }
 
-    /// Records the flaws of all runs. `now` is `None` for a recording, where no more end events can arrive.
+    /// Records the data quality problems of all runs in `flaws`. `now` is `None` when analyzing a recording,
+    /// where no more end events can arrive.
     pub(crate) fn note_flaws(&self, now: Option<UnixMillis>, flaws: &mut Flaws) {
         for run in self.0.values() {
             let RunFacts { script, mentions, .. } = &run.facts;

@@ -22,7 +22,8 @@ pub(crate) fn is_dbt_writer(run: &LineageRun) -> bool {
     run.facts.parent.is_some() && DBT_WRITERS.iter().any(|start| run.name.job.starts_with(start))
 }
 
-/// Returns whether a run's children may still report the statement with which it writes.
+/// Returns whether the SQL statement with which `run` writes has not arrived yet, but may still be reported
+/// by one of its child runs.
 pub(crate) fn awaits_sql(runs: &Runs, run: &LineageRun, has_statements: bool) -> bool {
     runs.uses_rules_3()
         && run.end().is_none()

@@ -35,8 +35,8 @@ impl<'a> UncertaintyCheck<'a> {
         named.chain(self.datasets_shared_with_excluded_runs()).cloned()
     }
 
-    /// Returns whether a SQL statement with an unknown parent was excluded or arrived too late. It may have
-    /// accessed any data set.
+    /// Returns whether a run that reports only a SQL statement was excluded from hazard detection or arrived
+    /// too late, and its parent run is unknown. Such a statement may have accessed any data set.
     pub(crate) fn has_unattributed_loss(&self) -> bool {
         self.updated_runs.iter().filter_map(|key| self.runs.0.get(key)).any(|run| {
             let facts = &run.facts;

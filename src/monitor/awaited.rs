@@ -20,8 +20,8 @@ use quorate_documents::{
 use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
-/// The resource attribute that marks a series key as a placeholder. It represents series that match the same
-/// selectors but may not have been received yet.
+/// The resource attribute that marks a series key as a placeholder. Such a placeholder stands for other
+/// series that match the same selectors but may not have been received yet.
 const UNSEEN_SIBLINGS_ATTRIBUTE: &str = "quorate.siblings";
 
 /// The longest tracked export interval, in windows. It equals the default of the `longest_hold` setting.
@@ -41,7 +41,7 @@ pub(crate) struct Cadence {
     time: UnixMillis,
     /// The series' last value, or its increase in the last window with samples.
     value: Quantity,
-    /// Whether the last sample only set a cumulative baseline, so that the increase is unknown.
+    /// Whether the last sample was a cumulative counter's first value, so that its increase is unknown.
     is_partial: bool,
     /// The last two export intervals, newest first, measured between the newest samples of successive
     /// windows.
@@ -49,7 +49,8 @@ pub(crate) struct Cadence {
 }
 
 impl Cadence {
-    /// Returns the updated cadence after a window whose newest sample is at `time`.
+    /// Returns this series' export timing and last value, updated for a window whose newest sample is at
+    /// `time`.
     pub(crate) fn updated_with_sample(
         before: Option<Self>,
         time: UnixMillis,
@@ -77,10 +78,11 @@ impl Cadence {
         self.gaps.into_iter().flatten().min()
     }
 
-    /// Returns how to report the series in a later window that ends at `end` and has no sample of it. Returns
-    /// `None` if no further sample is expected. Until the series' own export interval has been measured, a
-    /// sample is expected for up to `limit`, because the series may export less often than the metric's other
-    /// series.
+    /// Returns the report entry for this series in a window that ends at `end` and has no sample of it.
+    /// Returns `None` if no further sample is expected.
+    ///
+    /// While the series' own export interval is unknown, a sample is expected for up to `limit` after the
+    /// last one, because the series may export less often than other series of its metric.
     fn pending_entry(
         &self,
         kind: MetricKind,
@@ -109,18 +111,19 @@ impl Cadence {
     }
 }
 
-/// Tracks the time of each source's last data loss. A series whose export was lost is unknown until its next
-/// export.
+/// Tracks export intervals, changes to the set of reported series, and the time of each source's last data
+/// loss. A series whose export was lost has an unknown value until its next export.
 #[derive(Clone, Debug)]
 pub(crate) struct ExportTracker {
     all: UnixMillis,
-    /// The time of the newest loss among the sources without a dedicated quota.
+    /// The time of the most recent data loss among the sources that have no dedicated quota.
     others: UnixMillis,
     /// The time of the newest loss per source, only for sources that lost data recently.
     sources: BTreeMap<SourceId, UnixMillis>,
     /// The set of series that was selected for the report of the newest closed window.
     selection: Option<Arc<SeriesSelection>>,
-    /// Recent selection changes, each with its time, the added selectors and the previous selection.
+    /// The recent changes to the set of series that reports carry. Each has its time, the added selectors and
+    /// the previous set.
     added: Vec<(UnixMillis, Arc<SeriesSelection>, Arc<SeriesSelection>)>,
     /// The export intervals saved before the last restart. They apply until a source's intervals have been
     /// measured again.
@@ -161,8 +164,8 @@ impl ExportTracker {
         }
     }
 
-    /// Loads the intervals and selectors that were saved before the restart, and saves later changes to
-    /// `origins`.
+    /// Loads the export intervals and series selectors that were persisted in `origins` before a restart, and
+    /// writes later changes back to it.
     pub(crate) fn sync_with_origins(&mut self, origins: &mut Origins) {
         self.inherited.get_or_insert_with(|| origins.intervals().clone());
         self.measured.take().into_iter().for_each(|measured| origins.record_intervals(measured));
@@ -193,7 +196,7 @@ impl ExportTracker {
         }
     }
 
-    /// Records the losses of a closed window.
+    /// Records which sources may have lost samples in a closed window.
     pub(crate) fn note_losses(&mut self, unseen: &UnseenSources, window: WindowIndex, length: Millis) {
         let end = window.close(length);
         if unseen.anything {
@@ -312,8 +315,8 @@ fn merge_slow_intervals(
     intervals
 }
 
-/// Returns one placeholder entry per metric, to replace these series when the report has no capacity for all
-/// of them.
+/// Returns one placeholder report entry for each metric in `awaited`, the active series that did not export
+/// in this window. The placeholders are used when the report has no capacity for all of those series.
 pub(crate) fn condense_by_metric(awaited: &SummariesByKind) -> SummariesByKind {
     let metrics: BTreeSet<_> = awaited.keys().map(|(key, _)| (&key.source, key.name.as_str())).collect();
     metrics.into_iter().map(|(source, name)| unseen_metric_entry(source, name)).collect()

@@ -17,8 +17,8 @@ use quorate_documents::{
 };
 use quorate_types::SourceId;
 
-/// The fraction (1/N) of a report reserved for sources that no policy names. Policies can still read their
-/// series through selectors without a source.
+/// One part in this many of a report's capacity is reserved for sources that no policy names. Policies can
+/// still read those sources' series through selectors that specify no source.
 const UNNAMED_RESERVE_DIVISOR: usize = 8;
 
 /// The capacity of a report, in series and bytes.
@@ -31,7 +31,8 @@ pub(crate) struct ReportCapacity {
 struct CandidateSeries {
     /// Whether the series belongs to a source that no policy names.
     is_other: bool,
-    /// The sort key: how much of the report the source's series need, up to and including this one.
+    /// The sort key that decides which series fit into a report: the share of the report that this series and
+    /// the earlier series of its source need together.
     rank: u128,
     bytes: usize,
     key: SeriesKey,
@@ -48,8 +49,9 @@ impl ReportCapacity {
         }
     }
 
-    /// Returns the sort key of a series. `needed` is the capacity that its source needs for this series and
-    /// all earlier ones. Rules 1 consider only bytes, so many small series can displace a large one.
+    /// Returns the sort key that decides which series fit into a report. `needed` is the capacity that the
+    /// series and all earlier series of its source need together. Rules 1 consider only bytes, so many small
+    /// series can displace a large one.
     fn rank(self, needed: Self, rules: Rules) -> u128 {
         let of = |needed: usize, limit: usize| needed as u128 * limit as u128;
         if rules.report_quotas_count_series() {

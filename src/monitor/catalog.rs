@@ -15,8 +15,8 @@ use quorate_types::{Quantity, SourceId};
 /// The memory limit for one source's metrics, enough for about 3,000 metrics.
 const MAX_BYTES: usize = 512 * 1_024;
 
-/// The higher memory limit for metrics that policies read from a named source. A template can read one metric
-/// per target.
+/// The memory limit for one source's catalog entries when a policy names both the metric and the source. It
+/// is higher than the usual limit, because a policy template can read one metric per target.
 const MAX_READ_BYTES: usize = 16 * MAX_BYTES;
 
 /// The size of an entry, excluding its name and bucket bounds.
@@ -55,7 +55,7 @@ impl Catalog {
         Self { sources: BTreeMap::new(), version: 0 }
     }
 
-    /// Returns a number that changes whenever the contents do.
+    /// Returns a number that changes whenever the catalog's contents change.
     #[must_use]
     pub const fn version(&self) -> u64 {
         self.version
@@ -157,7 +157,7 @@ impl Catalog {
         };
         if !kind.statistics().contains(&indicator.statistic) {
             return MissingValueDiagnosis::Unusable(format!(
-                "{name} arrives as {}, which has no `{statistic}`",
+                "{name} arrives as {}, which has no `{statistic}` statistic",
                 kind.describe()
             ));
         }
@@ -225,11 +225,14 @@ pub fn explain_undecidable_threshold(policy: &Policy, rules: Rules, bounds: &[f6
         "set the threshold to a bucket bound, or add a bound in the exporter".to_owned()
     } else {
         format!(
-            "{rules} read every value in that bucket as just above its upper bound, so the result can be wrong; rules 3 decide a threshold on a bound exactly"
+            "under {rules}, every value in a bucket counts as just above the bucket's upper bound, so \
+                 the result can be wrong; under rules 3, the result is exact if the threshold equals a \
+                 bucket bound"
         )
     };
     Some(format!(
-        "the buckets of {} cannot decide `{key} = {threshold}`: {nearest}; {next}",
+        "the histogram buckets of {} are too coarse to evaluate `{key} = {threshold}`: {nearest}; \
+             {next}",
         selector.name.escape_debug()
     ))
 }

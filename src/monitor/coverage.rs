@@ -18,8 +18,8 @@ use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
 /// up any number of source names.
 const MAX_NAMES: usize = 2_048;
 
-/// The number of windows for which repeated losses stay in the status. This is 90 s by default, longer than
-/// the usual export interval.
+/// The number of windows for which a source's recurring data loss is still shown in the status. This is 90 s
+/// by default, longer than the usual export interval.
 const REPEAT_WINDOWS: u64 = 9;
 
 /// The sources that a loss applies to.
@@ -36,16 +36,16 @@ pub(crate) enum LossScope {
 /// The data loss that prevents the replica from concluding that a source is silent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IncompleteData {
-    /// The cause in the newest window with a loss.
+    /// The cause of the data loss in the most recent affected window.
     pub cause: LossCause,
     /// The start of the first window with a loss.
     pub since: UnixMillis,
-    /// The relay that has not confirmed delivery. Set only if that is the cause and nothing is being received
-    /// from the relay.
+    /// The relay that has not confirmed delivery of the source's data. It is set only if the missing
+    /// confirmation caused the data loss and the relay is sending nothing.
     pub relay: Option<String>,
 }
 
-/// A streak of windows with losses, with only short gaps between them.
+/// A sequence of windows with data loss, separated only by short periods without loss.
 #[derive(Clone, Debug)]
 struct LossStreak {
     incomplete: IncompleteData,
@@ -55,15 +55,15 @@ struct LossStreak {
     has_returned: bool,
 }
 
-/// The losses in all open windows.
+/// The data losses, by source and cause, that affect the windows that are still open.
 #[derive(Clone, Debug)]
 pub(crate) struct CoverageTracker {
     rules: Rules,
     window: Millis,
     listening_since: UnixMillis,
     losses: BTreeMap<LossScope, BTreeMap<LossCause, Gaps>>,
-    /// For each source whose delivery is unconfirmed, the silent relay that is responsible. Entries are kept
-    /// until the next window closes.
+    /// For each source whose data a relay has not confirmed as delivered, the name of that relay, if it is
+    /// sending nothing. Entries are kept until the next window closes.
     relays: BTreeMap<SourceId, String>,
     runs: BTreeMap<SourceId, LossStreak>,
 }
@@ -98,8 +98,8 @@ impl CoverageTracker {
         self.relays.insert(source, relay);
     }
 
-    /// Copies the losses recorded for all sources without a dedicated quota to a source that now gets one,
-    /// because those losses may have affected it.
+    /// Gives a source that now gets a dedicated quota its own copy of the data losses that were recorded for
+    /// all sources without one. Those losses may have affected it.
     pub(crate) fn inherit_shared_losses(&mut self, source: &SourceId) {
         let shared = self.losses.get(&LossScope::Others).cloned().unwrap_or_default();
         for (loss, gaps) in shared {
@@ -107,7 +107,8 @@ impl CoverageTracker {
         }
     }
 
-    /// Returns the losses that the window's report must declare, and discards them.
+    /// Closes a window. Returns the data losses that the replica's report on that window must declare, and
+    /// discards them.
     pub(crate) fn close(
         &mut self,
         window: WindowIndex,
@@ -171,7 +172,8 @@ impl CoverageTracker {
         }
     }
 
-    /// Returns whether one of the source's relays failed to confirm this closed window.
+    /// Returns whether one of the source's relays failed to confirm that it delivered all data for this
+    /// closed window.
     pub(crate) fn waited_for_relay(&self, source: &SourceId, window: WindowIndex) -> bool {
         self.runs
             .get(source)

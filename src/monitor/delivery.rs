@@ -17,12 +17,13 @@ use crate::{
 };
 use quorate_types::{SourceId, UnixMillis};
 
-/// The maximum number of senders tracked per source. For a source with more, delivery is confirmed only for
-/// the period that is confirmed for every sender of the relay.
+/// The maximum number of senders (clients with their own relay queue) that are tracked per source. If a
+/// source has more, its delivery is confirmed only for the period in which the requests of all the relay's
+/// senders were delivered.
 const MAX_SENDERS: usize = 64;
 
-/// The number of progress records to keep, enough for about a minute of heartbeats. Each holds a time and the
-/// newest request body that was durable at that time.
+/// The number of records of a relay queue's progress to keep, enough for about a minute of heartbeats. Each
+/// record holds a time and the sequence number of the newest request that was on disk at that time.
 const MAX_PROGRESS_RECORDS: usize = 128;
 
 /// The sources that clients have sent through a relay, with the time of each source's last lost request.
@@ -119,8 +120,8 @@ impl<S: Clone + Default + Ord> RelayedSources<S> {
 pub struct SenderProgress<S> {
     /// The sender whose bodies are being delivered.
     pub sender: S,
-    /// The sequence number of the first body that the replica has not responded to, or one past the newest
-    /// durable body.
+    /// The sequence number of the first request body that the replica has not responded to. If it has
+    /// responded to all, this is one more than the number of the newest body on disk.
     pub next: u64,
     /// The number of this sender's bodies that were lost for this replica since the relay started.
     pub lost: u64,
@@ -130,8 +131,8 @@ pub struct SenderProgress<S> {
 #[derive(Debug)]
 pub struct DeliveryTracker<S> {
     started_at: UnixMillis,
-    /// The time of the previous heartbeat. `resumed_at` is the end of the last long gap between two
-    /// heartbeats.
+    /// The time at which the relay built its previous heartbeat for this replica. The next field,
+    /// `resumed_at`, is the time at which heartbeats last resumed after a long pause.
     beat_at: UnixMillis,
     resumed_at: UnixMillis,
     /// Past times, each with the sequence number of the newest body that was durable at that time.
@@ -169,8 +170,9 @@ impl<S: Default + Ord> DeliveryTracker<S> {
         self.read_until = carried.read_until;
     }
 
-    /// Returns the next heartbeat. Every body that arrived before `at` must have a sequence number of at most
-    /// `durable`.
+    /// Returns the relay's next heartbeat, which tells a replica up to what time all requests were delivered.
+    /// `durable` is the sequence number of the newest request body on disk, and must cover every body that
+    /// arrived before `at`.
     pub fn heartbeat(
         &mut self,
         relay: &str,
@@ -219,8 +221,9 @@ impl<S: Default + Ord> DeliveryTracker<S> {
         }
     }
 
-    /// Returns the delivered periods of a source's senders. If the source has no senders, or too many to
-    /// track, its bodies may be queued under any sender, so all periods are returned.
+    /// Returns, for each client that sends this source, the period in which all its requests were delivered.
+    /// If the source's clients are unknown or too many to track, returns the periods of all the relay's
+    /// clients.
     fn periods<'a>(&'a self, source: &'a RelayedSourceState<S>) -> Vec<&'a SenderPeriod> {
         if source.senders.is_empty() || source.senders.len() >= MAX_SENDERS {
             return self.senders.values().collect();

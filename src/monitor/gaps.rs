@@ -5,7 +5,8 @@
 
 use quorate_types::UnixMillis;
 
-/// The maximum number of gaps stored. Further gaps are merged into the last one.
+/// The maximum number of stored time ranges in which samples may have been lost. Further ranges are merged
+/// into the last one.
 const MAX_GAPS: usize = 64;
 
 /// A list of inclusive time ranges.

@@ -23,7 +23,7 @@ pub const MAX_RELAY_BYTES: usize = 64;
 pub struct Heartbeat {
     /// The relay's identifier, which is stable across restarts.
     pub relay: String,
-    /// The delivered period for all sources that are not listed in `sources`.
+    /// The period for which the relay delivered all data of the sources that are not listed in `sources`.
     #[serde(flatten)]
     pub delivered: DeliveryConfirmation,
     /// The sources from which the relay received data within the last hour.
@@ -57,7 +57,8 @@ pub struct DeliveryConfirmation {
 pub struct HeartbeatAnswer {
     /// The delay until the relay should send its next heartbeat, in milliseconds.
     pub again_in_ms: u64,
-    /// The relay's sources that recently reached a quota. The relay passes this on to their exporters.
+    /// The relay's sources that recently reached a quota on this replica. The relay forwards this warning to
+    /// the clients that export those sources.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub over_quota: OverQuotas,
 }

@@ -46,12 +46,13 @@ pub const SAMPLES_PER_STREAM: usize = 64;
 /// consensus command.
 pub const MAX_SUMMARY_BYTES: usize = MAX_REPORT_BODY_BYTES - 4_096;
 
-/// The maximum age of a healthy relay's newest confirmation. It allows for the heartbeat interval, the
-/// heartbeat timeout and bodies in flight.
+/// The maximum expected age of a healthy relay's newest delivery confirmation. It allows for the heartbeat
+/// interval, the heartbeat timeout and request bodies in flight.
 const HEARTBEAT_AGE: Millis = Millis::from_secs(2);
 
-/// The lower limit of the stall threshold, which is normally half a window. A replica that stalls for longer
-/// than the threshold may have missed requests. A shorter stall only delays them.
+/// The lower limit of the stall threshold, which is normally half a window. If the process is paused for
+/// longer than the threshold, it might have missed telemetry requests. A shorter pause only delays those
+/// requests.
 const MIN_STALL_THRESHOLD: Millis = Millis::from_secs(2);
 
 /// How long OpenTelemetry exporters wait for a response by default.
@@ -76,7 +77,7 @@ pub struct MonitorParameters {
 
 impl MonitorParameters {
     /// Derives the monitor's configuration from the cluster's parameters. A sender's clock may be up to two
-    /// windows fast, which is also the largest step that agreed time can take.
+    /// windows fast, which is also the most that the cluster's agreed time can advance in one step.
     #[must_use]
     pub const fn from_cluster_parameters(rules: Rules, parameters: &Parameters) -> Self {
         Self {
@@ -99,8 +100,8 @@ pub struct IngestOutcome {
     pub rejected: RefusalCounts,
     /// The first refused point for each reason.
     pub examples: RefusalExamples,
-    /// The batch's sources that recently reached a quota. The ingest endpoint fills this in, even when it
-    /// does not wait for the monitor.
+    /// The batch's sources that recently reached a quota. The ingest endpoint sets this field even if it
+    /// responds before the monitor has processed the batch.
     pub over_quota: OverQuotas,
 }
 
@@ -158,11 +159,11 @@ pub struct UnseenSources {
     pub sources: BTreeSet<SourceId>,
     /// Whether samples of the sources without a dedicated quota may have been missed.
     pub others: bool,
-    /// The sources whose samples are valid but that cannot be considered silent, because some points were
-    /// lost or a relay has not confirmed delivery.
+    /// The sources for which missing samples do not prove that nothing was sent, because some points were
+    /// lost or a relay has not confirmed delivery. The samples that did arrive are valid.
     pub unheard: BTreeSet<SourceId>,
-    /// Whether sources that no policy names, and that are too many to list in `unheard`, also cannot be
-    /// considered silent.
+    /// Whether data might also have been lost for further sources, which no policy names and which are too
+    /// many to list in `unheard`. Missing samples then do not prove that such a source sent nothing.
     pub unheard_others: bool,
     /// The digest of the selection (the set of series to report) that filtered the window, if any. Other
     /// series were ignored.
@@ -213,9 +214,10 @@ pub struct Monitor {
     oldest_open: WindowIndex,
     /// The time of the last call to [`Self::note_running`].
     running_at: Option<UnixMillis>,
-    /// The dedicated partitions of the sources that policies or tokens name.
+    /// The dedicated partitions (separate state and quotas), one for each source that a policy or token
+    /// names.
     dedicated: BTreeMap<SourceId, SourcePartition>,
-    /// The partition shared by all other sources.
+    /// The partition (state and quotas) that is shared by all sources that no policy or token names.
     others: SourcePartition,
     /// The sources that policies name. Their series have priority in a report.
     priority_sources: BTreeSet<SourceId>,
@@ -225,7 +227,8 @@ pub struct Monitor {
     quotas: Quotas,
     coverage: CoverageTracker,
     rounds: ExportTracker,
-    /// The series whose values are only lower bounds in the next window that closes.
+    /// The series whose reported values will be marked as lower bounds, not exact values, in the next window
+    /// that closes.
     lower_bounds: Vec<SeriesKey>,
     catalog: Catalog,
 }
@@ -256,7 +259,7 @@ impl Monitor {
     }
 
     /// Lowers each source's series quota, so that a short simulation can exceed it. Call it before any source
-    /// is named.
+    /// gets a dedicated partition.
     #[doc(hidden)]
     #[must_use]
     pub const fn with_series_quota(mut self, series: usize) -> Self {
@@ -275,8 +278,8 @@ impl Monitor {
         }
     }
 
-    /// Sets which series reports include. All series are reported until this is called, and always under
-    /// rules 1.
+    /// Sets which series the reports include. Before the first call, reports include all series. Under rules
+    /// 1, they always include all series.
     pub fn select(&mut self, selection: Arc<SeriesSelection>) {
         if self.parameters.rules.reports_carry_a_selection() && self.selecting.set_current(selection) {
             self.dedicated
@@ -286,8 +289,8 @@ impl Monitor {
         }
     }
 
-    /// Creates a dedicated partition for a source whose name is trusted, not made up by a client. Returns
-    /// whether the partition is new.
+    /// Creates a dedicated partition (separate state and quotas) for a source. The source's name must come
+    /// from trusted configuration, not from a client. Returns whether the partition is new.
     pub fn reserve_partition(&mut self, source: &SourceId) -> bool {
         let is_new = !self.dedicated.contains_key(source);
         if is_new {
@@ -299,7 +302,8 @@ impl Monitor {
     }
 
     /// Adds the points of a batch to their windows. A refused point does not affect the others. A data point
-    /// with several parts is counted as accepted only if all of its parts are.
+    /// with several parts, such as a summary with its quantiles, is counted as accepted only if all of its
+    /// parts are.
     pub fn ingest(&mut self, batch: &Batch, now: UnixMillis) -> IngestOutcome {
         let mut ingested = IngestOutcome { accepted: 0, ..IngestOutcome::as_decoded(batch) };
         for (source, refused) in batch.refused_by_source() {
@@ -474,9 +478,11 @@ impl Monitor {
         self.coverage.record(scope, loss, from, to);
     }
 
-    /// Records a loss among the requests that arrived from `from` to `to`, whose samples have no usable time.
+    /// Records that a source's samples were lost from requests that arrived between `from` and `to`, for use
+    /// when the samples' timestamps are unknown.
     ///
-    /// A sample is older than its request, so this also marks the previous window if that is still open.
+    /// A sample is older than its request, so the loss is also recorded in the previous window if that window
+    /// is still open.
     pub fn note_undated_loss(
         &mut self,
         source: &SourceId,
@@ -631,8 +637,8 @@ impl Monitor {
         (summary, left_out.values().sum())
     }
 
-    /// Fills a report with samples. A source that overflows the report cannot use the capacity that other
-    /// sources need for their awaited series (active, but without an export in this window).
+    /// Adds the series that have samples to a report. If one source has more series than fit, it cannot use
+    /// the capacity that other sources need to list their active series that did not export in this window.
     fn fill_report(
         &self,
         named: SummariesByKind,

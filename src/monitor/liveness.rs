@@ -30,7 +30,8 @@ impl ActiveSources {
         }
     }
 
-    /// Closes a window and all earlier ones, and adds as many of its heartbeats to the summary as fit.
+    /// Closes a window and all earlier ones. Adds a synthetic heartbeat series to the summary for each source
+    /// that sent data in the window, as far as the summary has capacity.
     pub(crate) fn close(
         &mut self,
         window: WindowIndex,

@@ -5,15 +5,15 @@ use strum::IntoStaticStr;
 use crate::reason::RefusalReason;
 use quorate_documents::rules::Rules;
 
-/// The reason why a replica may be missing samples of a source. Later variants are more specific and take
-/// precedence.
+/// The reason why a replica might be missing samples of a source. If several reasons apply, the variant
+/// declared last takes precedence, because it is more specific.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum LossCause {
     /// The replica was not listening during part of the window.
     NotListening,
-    /// A counter's sample only set its baseline. Rules 3 mark only the series as incomplete, not the whole
-    /// source.
+    /// A counter's first sample only set its baseline, so its increase is unknown. Under rules 3, only that
+    /// series is marked as incomplete, not the whole source.
     NoBaseline,
     /// Lineage events may be missing.
     MissingEvents,
@@ -39,17 +39,18 @@ pub enum LossCause {
     RelayUnconfirmed,
 }
 
-/// How a loss is declared in a report.
+/// The way in which a replica's report marks a source that lost data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LossMarker {
-    /// Samples were missed. Before rules 3, the report is then ignored for that source.
+    /// Samples of the source were missed. Before rules 3, the report's data for that source is then ignored.
     Missed,
-    /// The source cannot be considered silent, but the samples that arrived are still used.
+    /// Missing samples do not prove that the source sent nothing. The samples that did arrive are still used.
     Unproven,
 }
 
 impl LossCause {
-    /// Returns the loss that a refused point causes, or `None` if no policy could have read the point.
+    /// Returns the cause of data loss to record for a point that was refused for `reason`. Returns `None` if
+    /// no policy could have read such a point.
     #[must_use]
     pub const fn from_refusal(reason: RefusalReason) -> Option<Self> {
         match reason {
@@ -77,8 +78,8 @@ impl LossCause {
         }
     }
 
-    /// Returns how a report declares this loss. Rules 1 can only invalidate a whole report, so they leave
-    /// most losses undeclared.
+    /// Returns how a report marks this loss, or `None` if it is not marked. Under rules 1, most losses are
+    /// not marked, because the only option is to invalidate the whole report.
     pub(crate) fn report_marker(self, rules: Rules) -> Option<LossMarker> {
         match self {
             Self::NotListening | Self::Overloaded => Some(LossMarker::Missed),
@@ -98,8 +99,8 @@ impl LossCause {
         }
     }
 
-    /// Returns whether this loss is detected only when the source exports. If so, a window without the loss
-    /// does not prove recovery.
+    /// Returns whether this kind of loss can be detected only in windows in which the source sends data. If
+    /// so, one window without a loss does not prove that the problem is fixed.
     pub(crate) const fn recurs_with_exports(self) -> bool {
         !matches!(self, Self::NotListening | Self::NoBaseline | Self::MissingEvents | Self::RelayUnconfirmed)
     }
@@ -123,7 +124,8 @@ impl LossCause {
             }
             Self::Future => "the source's points have timestamps in the future; check its clock",
             Self::InvalidPoint => {
-                "points of a metric that a policy reads are invalid; see the refused points"
+                "points of a metric that a policy reads are invalid; see this replica's log for the \
+                     reasons"
             }
             Self::RefusedBody => "the source's requests are refused or unreadable; see the exporter's log",
             Self::TwoTypes => "a series arrives with two metric types; rename one of the two metrics",

@@ -20,26 +20,29 @@ const MAGIC: &[u8] = b"quorate origins 1\n";
 /// The route name for requests that did not pass through a relay.
 const DIRECT: &str = "";
 
-/// The placeholder route for relays that the replica could not record. It never confirms delivery.
+/// The placeholder name for relays whose identity the replica could not store. Delivery through this
+/// placeholder is never confirmed.
 const UNKNOWN_RELAY: &str = "unknown";
 
-/// The maximum number of routes per source.
+/// The maximum number of delivery routes tracked per source. A route is either direct delivery or one
+/// particular relay.
 const MAX_ROUTES: usize = 64;
 
 /// The maximum number of (client, source) pairs. Above it, the client that has been idle longest is evicted.
 const MAX_CLIENT_SOURCES: usize = 16_384;
 
-/// How long a new route may overlap with the one that it replaces. Routes that overlap for longer are assumed
-/// to carry different parts of the source.
+/// How long a source may use both its old route and a new one (direct delivery or a relay) while it switches
+/// over. Routes that overlap for longer are assumed to carry different parts of the source's data.
 const OVERLAP: Millis = Millis::from_secs(60);
 
 /// How long a relay's in-flight requests can still arrive after its last heartbeat.
 const IN_FLIGHT: Millis = Millis::from_secs(5);
 
-/// The idle timeout for a source that has only arrived directly.
+/// How long a source that has no relay is tracked after its last request.
 const IDLE: Millis = Millis::from_secs(300);
 
-/// How far the timestamps in the saved state may lag behind.
+/// The interval at which updated timestamps are saved to disk, and so the most by which the saved timestamps
+/// lag behind.
 const SAVE_EVERY_MS: u64 = 30_000;
 
 /// The sender of a request.
@@ -52,18 +55,19 @@ pub enum RequestOrigin {
 }
 
 impl RequestOrigin {
-    /// Returns whether the client is a relay. A relay tracks which sources a lost request belonged to, and
-    /// withholds confirmation only for those.
+    /// Returns whether the client is a relay. The distinction matters when a request is lost: a relay knows
+    /// which sources the request contained, and stops confirming delivery for only those sources.
     #[must_use]
     pub const fn is_relay(&self) -> bool {
         matches!(self, Self::Relay(_))
     }
 }
 
-/// One route by which a source's data arrives. All times use this replica's clock.
+/// One route by which a source's data reaches this replica: directly, or through one particular relay. All
+/// times use this replica's clock.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 struct Route {
-    /// The time when the source first used this route. `last` is the most recent use.
+    /// The time when the source first sent data by this route (directly or through one particular relay).
     first: UnixMillis,
     last: UnixMillis,
     /// The time when anything was last received from the relay.
@@ -91,18 +95,19 @@ struct ClientActivity {
     sources: BTreeSet<SourceId>,
 }
 
-/// The routes and export intervals of each source, and the sources of each client.
+/// The record of where telemetry comes from: whether each source's data arrives directly or through which
+/// relays, how often it is exported, and which sources each client sends.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub struct Origins {
     routes: BTreeMap<SourceId, BTreeMap<String, Route>>,
     clients: BTreeMap<RequestOrigin, ClientActivity>,
-    /// The export intervals of metrics. They are persisted because, after a restart, sums lack a worker that
-    /// exports rarely until its next export.
+    /// The interval at which each metric is exported. It is saved so that, after a restart, the monitor knows
+    /// how long a sum might still lack the samples of a process that exports rarely.
     intervals: ExportIntervals,
-    /// The selectors that have been active long enough for slow workers to export. After a restart, any other
-    /// selector is treated as newly added.
+    /// The series selectors that have been in use for long enough that even rarely exporting processes have
+    /// sent a matching sample. After a restart, any other selector is treated as newly added.
     settled: Option<Vec<Selector>>,
-    /// Whether the saved state was unreadable, in which case any source may have a relay.
+    /// Whether the saved state was unreadable, so that it is unknown which sources send through a relay.
     #[borsh(skip)]
     is_damaged: bool,
     #[borsh(skip)]
@@ -117,7 +122,8 @@ impl Origins {
         (Digest::of(body).as_bytes() == digest).then(|| borsh::from_slice(body).ok())?
     }
 
-    /// Returns the state to use when the saved state cannot be read. See [`Self::expect`].
+    /// Returns the state to use when the saved state cannot be read. See [`Self::register_named_source`] for
+    /// the effect.
     #[must_use]
     pub fn after_corruption() -> Self {
         Self { is_damaged: true, ..Self::default() }
@@ -143,7 +149,8 @@ impl Origins {
         &self.intervals
     }
 
-    /// Replaces the export intervals, unless they differ only by timer jitter.
+    /// Stores the newly measured export intervals, unless they differ from the stored ones only by timer
+    /// jitter.
     pub(crate) fn record_intervals(&mut self, measured: ExportIntervals) {
         fn entries(intervals: &ExportIntervals) -> impl Iterator<Item = ((&SourceId, &String), u64)> {
             intervals.iter().flat_map(|(source, metrics)| {
@@ -172,8 +179,8 @@ impl Origins {
         }
     }
 
-    /// Registers a source that a policy names. If the saved state was corrupt, the source stays unconfirmed
-    /// until its data arrives.
+    /// Registers a source that a policy names. If the saved state was corrupt, the source's relays are
+    /// unknown, so its delivery counts as unconfirmed until its data arrives.
     pub fn register_named_source(&mut self, source: &SourceId) {
         if self.is_damaged && !self.routes.contains_key(source) {
             self.routes.insert(source.clone(), [(UNKNOWN_RELAY.to_owned(), Route::default())].into());
@@ -181,14 +188,15 @@ impl Origins {
         }
     }
 
-    /// Records that a client sent data for a source, and by which route. `is_named` is true if a policy names
-    /// the source.
+    /// Records that a client sent data for a source, and whether it came directly or through which relay.
+    /// `is_named` is true if a policy names the source.
     pub fn record_request(&mut self, client: &RequestOrigin, source: &str, is_named: bool, now: UnixMillis) {
         self.record_client(client, source, now);
         self.record_route(client, source, is_named, now);
     }
 
-    /// Records only the route. Use it for a client whose token lists its sources.
+    /// Records whether a source's data came directly or through which relay, without linking the source to
+    /// the client. Use it for a client whose token already lists its sources.
     pub fn record_route(&mut self, client: &RequestOrigin, source: &str, is_named: bool, now: UnixMillis) {
         let route = match client {
             RequestOrigin::Relay(relay) => relay,
@@ -197,7 +205,8 @@ impl Origins {
         self.use_route(source, route, is_named, now, now);
     }
 
-    /// Records that a client sent data for a source, without recording the route.
+    /// Records that a client sent data for a source, without recording whether it came directly or through a
+    /// relay.
     pub fn record_client(&mut self, client: &RequestOrigin, source: &str, now: UnixMillis) {
         if let Some(sent) = self.clients.get_mut(client) {
             sent.last = now;
@@ -218,14 +227,15 @@ impl Origins {
         }
     }
 
-    /// Returns the sources that a client has sent.
+    /// Returns the sources for which a client has sent data.
     #[must_use]
     pub fn sources_of(&self, client: &RequestOrigin) -> BTreeSet<SourceId> {
         self.clients.get(client).map(|sent| sent.sources.clone()).unwrap_or_default()
     }
 
-    /// Returns the sources that an unreadable request may contain. These are the sources that its token
-    /// lists. If there is no such list, they are the sources that its client sent earlier.
+    /// Returns the sources whose data an unreadable request might have contained. If the request's token
+    /// lists sources, returns those. Otherwise returns the sources for which the same client sent data
+    /// earlier.
     #[must_use]
     pub fn possible_sources(
         &self,
@@ -282,8 +292,8 @@ impl Origins {
         }
     }
 
-    /// Stops waiting for a relay's confirmation, for the sources that the operator's token permits. Returns
-    /// the sources that used the relay.
+    /// Stops waiting for a relay to confirm delivery, for the sources that the operator's token permits.
+    /// Returns the sources that used the relay.
     pub fn forget_relay(&mut self, relay: &str, permitted: Option<&BTreeSet<SourceId>>) -> Vec<SourceId> {
         let is_permitted = |source: &SourceId| permitted.is_none_or(|permitted| permitted.contains(source));
         let routes = self.routes.iter_mut().filter(|(source, _)| is_permitted(source));

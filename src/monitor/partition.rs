@@ -22,8 +22,8 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
 
-/// The maximum number of series per source that are stored only because their names end in `heartbeat`. This
-/// keeps them from exhausting the source's quota.
+/// The maximum number of heartbeat series per source. Series whose metric name ends in `heartbeat` are stored
+/// even if no policy selects them, so this limit keeps them from exhausting the source's quota.
 const MAX_HEARTBEATS: usize = 64;
 
 /// The summaries of a closed window, by series key and metric kind.
@@ -185,8 +185,8 @@ impl SourcePartition {
         self.index.entries()
     }
 
-    /// Immediately drops the gauges that ended and did not resume. Counters and histograms stay in the index,
-    /// because their streams may continue.
+    /// Immediately drops the gauges that received an end marker and no later sample. Counters and histograms
+    /// are kept, because they might receive more samples.
     fn drop_ended(&mut self, ended: &BTreeMap<SeriesId, UnixNanos>) {
         for (series, time) in ended {
             let gone = |entry: &SeriesEntry| {
@@ -209,12 +209,12 @@ impl SourcePartition {
         self.streams.evict(&mut self.index)
     }
 
-    /// Returns the number of series that a source has, selected or not.
+    /// Returns the number of series that a source has, including those that no policy or target selects.
     pub(crate) fn source_series_count(&self, source: &str) -> usize {
         self.index.source_series_count(source) + self.unselected.source_series_count(source)
     }
 
-    /// Returns the number of series, selected or not.
+    /// Returns the number of series, including those that no policy or target selects.
     pub(crate) fn series_count(&self) -> usize {
         self.index.len() + self.unselected.len()
     }

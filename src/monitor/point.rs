@@ -103,8 +103,8 @@ pub enum Temporality {
     /// The total since the stream's start. Forked processes share a start time but have separate values, so a
     /// lower value does not indicate a reset.
     Cumulative,
-    /// The total since the stream's start, reported by a single process. A lower value indicates a reset to
-    /// zero.
+    /// The total since the stream's start, reported by a single process. A value lower than the previous one
+    /// indicates that the counter was reset to zero.
     Restarting,
 }
 
@@ -136,8 +136,11 @@ impl Amount {
         Self { value: self.value.plus(other.value), sum: self.sum.plus(other.sum), buckets }
     }
 
-    /// Returns the increase of each component since `earlier`, or zero for a component that decreased. The
-    /// result has no buckets if the count decreased, or if `earlier` had observations but no buckets.
+    /// Returns the increase of the value, the sum and the buckets since `earlier`. Any of them that decreased
+    /// gives zero.
+    ///
+    /// The result has no buckets in two cases: the number of observations decreased, or `earlier` had
+    /// observations but no buckets.
     #[must_use]
     pub fn increase_since(&self, earlier: &Self) -> Self {
         let rise = |now: Quantity, then: Quantity| now.minus(then).max(Quantity::ZERO);
@@ -151,7 +154,7 @@ impl Amount {
         Self { value: rise(self.value, earlier.value), sum: rise(self.sum, earlier.sum), buckets }
     }
 
-    /// Returns a copy with the buckets in the representation that `rules` use.
+    /// Returns a copy whose histogram buckets are in the representation that the given rules version uses.
     pub(crate) fn for_rules(&self, rules: Rules) -> Self {
         let buckets = match &self.buckets {
             Some(buckets) if buckets.is_exact() && !rules.quantiles_are_intervals() => {
@@ -285,7 +288,8 @@ pub struct Batch {
     pub(crate) lost: BTreeMap<SourceId, BTreeMap<String, RefusalReason>>,
     /// Whether a point with an unknown source was refused.
     has_unattributed_loss: bool,
-    /// The explicit bounds of each histogram, by the index of its first point.
+    /// The explicit bucket bounds of each histogram, paired with the index of the histogram's first point in
+    /// the batch.
     bounds: Vec<(usize, Vec<f64>)>,
     /// The metrics whose type the request declares, each with whether it is monotonic.
     #[doc(hidden)]
@@ -294,8 +298,8 @@ pub struct Batch {
     #[cfg(feature = "lineage")]
     #[doc(hidden)]
     pub events: Vec<quorate_lineage::LineageEvent>,
-    /// The reason to respond with 400, if the request is a single invalid lineage event. A placeholder for
-    /// the event is still ingested.
+    /// The error message for an HTTP 400 response, set if the request consists of one invalid lineage event.
+    /// A placeholder is still ingested in place of that event.
     #[doc(hidden)]
     pub invalid_event: Option<String>,
 }
@@ -415,8 +419,8 @@ impl Batch {
         }
     }
 
-    /// Returns whether a point with an unknown source was refused. The loss can then be attributed only
-    /// through the client that sent it.
+    /// Returns whether a point whose source is unknown was refused. The affected sources can then be inferred
+    /// only from the client that sent the batch.
     #[must_use]
     pub const fn has_unattributed_loss(&self) -> bool {
         self.has_unattributed_loss
@@ -456,7 +460,7 @@ impl Batch {
         self.entries.iter().map(|entry| self.point(entry))
     }
 
-    /// Returns the sources of the points and events, without consecutive duplicates.
+    /// Returns the source of each point and event, omitting consecutive duplicates.
     pub fn sources_without_repeats(&self) -> impl Iterator<Item = &str> {
         let mut last = "";
         let firsts = self.points().filter_map(move |point| {
@@ -482,8 +486,8 @@ impl Batch {
         0
     }
 
-    /// Returns the first source that is not in `than`. Refused points are included, because they record a
-    /// loss for their source.
+    /// Returns the batch's first source that is not in the set `than`. The sources of refused points count
+    /// too, because a refused point marks its source as having lost data.
     #[must_use]
     pub fn first_source_not_in(&self, than: &BTreeSet<SourceId>) -> Option<&str> {
         self.sources_without_repeats()

@@ -15,8 +15,8 @@ use crate::{
 };
 use quorate_types::{Millis, SourceId, UnixMillis};
 
-/// How long a quota loss is reported. This exceeds any usual export interval, so the response to the
-/// exporter's next request includes it.
+/// How long data loss caused by a quota keeps being reported in responses. This exceeds any usual export
+/// interval, so the exporter sees the warning in the response to its next request.
 const REPORT_DURATION: Millis = Millis::from_secs(300);
 
 /// The data that a source lost in the newest window in which it reached a quota.
@@ -45,8 +45,8 @@ impl fmt::Display for OverQuota {
             (
                 self.forgotten,
                 format!(
-                    "cumulative streams were evicted because they exceeded the limit of {MAX_STREAMS} per \
-                     source"
+                    "cumulative series were evicted from memory because they exceeded the limit of \
+                         {MAX_STREAMS} per source"
                 ),
             ),
         ];
@@ -57,8 +57,8 @@ impl fmt::Display for OverQuota {
             .collect();
         write!(
             f,
-            "reached a quota in the last 5 minutes: in one window {}; policies cannot read this data, \
-             so send or select fewer series",
+            "reached a quota in the last 5 minutes: in one window {}; policies cannot read the dropped \
+                 data, so send or select fewer series",
             losses.join(", ")
         )
     }
@@ -81,7 +81,7 @@ impl Batch {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Quotas {
-    /// The quota losses since the newest window closed.
+    /// The data that each source has lost to quotas since the newest window closed.
     lost: OverQuotas,
     /// Each source's most recent quota losses, with the end time of their window.
     reached: BTreeMap<SourceId, (OverQuota, UnixMillis)>,
@@ -92,8 +92,8 @@ impl Quotas {
         Self { lost: BTreeMap::new(), reached: BTreeMap::new() }
     }
 
-    /// Returns a source's quota losses since the newest window closed. Intended for sources that have series
-    /// or that a policy or token names.
+    /// Returns the counts of data that a source has lost to quotas since the newest window closed. Call it
+    /// only for a source that has series or that a policy or token names.
     pub(crate) fn losses_mut(&mut self, source: &SourceId) -> &mut OverQuota {
         self.lost.entry(source.clone()).or_default()
     }

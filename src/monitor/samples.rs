@@ -45,8 +45,9 @@ impl<V> Default for SampleSet<V> {
 }
 
 impl<V: Clone + Ord + MemoryWeight> SampleSet<V> {
-    /// Adds a sample and returns the change in the set's memory weight. Returns 0 if the sample is a
-    /// duplicate, or if the set is full and the sample is older than all others.
+    /// Adds a sample and returns the change in the set's memory use, in units of one sample without buckets.
+    /// Returns 0 for a duplicate sample. Also returns 0 if the set is full and the sample is older than all
+    /// others.
     pub(crate) fn add(&mut self, time: UnixNanos, value: V, limit: usize) -> isize {
         let sample = (time, value);
         let index = match self.newest.back() {

@@ -16,7 +16,8 @@ pub(crate) struct SelectionTracker {
     /// The current selection: the set of series that reports include. If it is `None`, all series are stored.
     current: Option<Arc<SeriesSelection>>,
     pinned: BTreeMap<WindowIndex, Arc<SeriesSelection>>,
-    /// Whether some stored series may no longer be in any selection.
+    /// Whether the monitor might still store series that no open window needs to report, because the set of
+    /// selected series changed.
     has_leftovers: bool,
 }
 
@@ -25,7 +26,7 @@ impl SelectionTracker {
         Self { current: None, pinned: BTreeMap::new(), has_leftovers: false }
     }
 
-    /// Sets the current selection. Returns whether it changed.
+    /// Sets the current selection (the set of series that reports include). Returns whether it changed.
     pub(crate) fn set_current(&mut self, selection: Arc<SeriesSelection>) -> bool {
         let differs = !self.is_current(&selection);
         self.current = Some(selection);
@@ -33,7 +34,7 @@ impl SelectionTracker {
         differs
     }
 
-    /// Returns whether a selection has been set.
+    /// Returns whether a selection (the set of series that reports include) has been set.
     pub(crate) const fn has_selection(&self) -> bool {
         self.current.is_some()
     }
@@ -73,7 +74,8 @@ impl SelectionTracker {
         })
     }
 
-    /// Records that samples of this window were skipped, which pins the window to the current selection.
+    /// Records that samples of this window were skipped because their series are not selected. The window
+    /// must then be reported with the current set of selected series, even if that set changes later.
     pub(crate) fn pin_window(&mut self, window: WindowIndex) {
         if let Some(in_force) = &self.current {
             self.pinned.entry(window).or_insert_with(|| Arc::clone(in_force));
@@ -84,7 +86,8 @@ impl SelectionTracker {
         self.pinned.get(&window).or(self.current.as_ref())
     }
 
-    /// Closes a window and all earlier ones, and returns the window's selection.
+    /// Closes a window and all earlier ones, and returns the window's selection (the set of series that its
+    /// report includes).
     pub(crate) fn close(&mut self, window: WindowIndex) -> Option<Arc<SeriesSelection>> {
         let selection = self.for_window(window).cloned();
         self.pinned.retain(|open, _| *open > window);

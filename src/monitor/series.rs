@@ -17,8 +17,8 @@ use quorate_documents::observation::{SeriesKey, SeriesSummary};
 use quorate_knowledge::windows::selection::is_heartbeat;
 use quorate_types::{Millis, SourceId, UnixMillis};
 
-/// The maximum number of sources in the shared partition. A handful is typical, and each may have 10,000
-/// series.
+/// The maximum number of sources that no policy or token names, and that therefore share one partition. A
+/// handful is typical, and each may have 10,000 series.
 pub const MAX_SOURCES: usize = 64;
 
 /// The maximum number of series per source, which equals the capacity of one report.
@@ -27,8 +27,8 @@ pub const MAX_SERIES_PER_SOURCE: usize = 10_000;
 /// The maximum size of a series' identity, in bytes.
 pub const MAX_IDENTITY_BYTES: usize = 4 * 1_024;
 
-/// The maximum total size of the identities in a partition. A single source cannot reach it, so it only
-/// limits the shared partition.
+/// The maximum total size of all series identities (encoded names and attributes) in a partition. A single
+/// source cannot reach it, so it limits only the partition that several sources share.
 const MAX_IDENTITIES_BYTES: usize = MAX_SERIES_PER_SOURCE * MAX_IDENTITY_BYTES;
 
 /// How long a series may have no samples before it is evicted. This exceeds any export interval in practical
@@ -74,7 +74,8 @@ pub(crate) struct SeriesEntry {
     pub(crate) identity: Box<[u8]>,
     pub(crate) fingerprint: u64,
     pub(crate) last_sample: UnixMillis,
-    /// Streams of this series that started at or before this time may have been evicted.
+    /// The start time up to which this series' cumulative streams might have been evicted. A stream that
+    /// started later has never been evicted.
     pub(crate) forgotten: UnixNanos,
     /// The series' export timing. It is boxed to keep the entry small: every point looks up its entry, but
     /// the timing is needed only when a window closes.
@@ -86,7 +87,8 @@ struct IndexedSource {
     series: usize,
     /// The number of the source's series whose metric name ends in `heartbeat`.
     heartbeats: usize,
-    /// Streams that started at or before this time may belong to an evicted series.
+    /// The start time up to which this source's cumulative streams might have been lost because their whole
+    /// series was evicted.
     forgotten: UnixNanos,
 }
 
@@ -97,7 +99,8 @@ pub(crate) struct SeriesIndex {
     entries: Vec<Option<SeriesEntry>>,
     free: Vec<SeriesId>,
     sources: BTreeMap<SourceId, IndexedSource>,
-    /// The latest `forgotten` time among all sources that no longer have any series.
+    /// The start time up to which cumulative streams might have been evicted, across all sources that no
+    /// longer have any series.
     forgotten: UnixNanos,
     /// The total size of all series' identities, in bytes.
     identities: usize,
@@ -220,8 +223,8 @@ impl SeriesIndex {
         self.entries.iter().flatten()
     }
 
-    /// Updates a series' cadence from its summary of a closed window and the time of its newest sample in
-    /// that window.
+    /// Updates a series' export timing, using its summary of a closed window and the time of its newest
+    /// sample in that window.
     pub(crate) fn note_export(
         &mut self,
         id: SeriesId,

@@ -37,8 +37,8 @@ use quorate_types::{Quantity, SourceId, UnixMillis};
 /// one process per task, 10 streams per process and 20 tasks per second, the limit is reached in 8 minutes.
 pub const MAX_STREAMS: usize = 100_000;
 
-/// The budget of stored histogram buckets per allowed stream, 32 MB in total. Above it, the streams that have
-/// been idle longest are evicted.
+/// The number of histogram buckets that may be stored for each stream in the stream quota, 32 MB in total.
+/// Above that total, the streams that have been idle longest are evicted.
 const BUCKETS_PER_STREAM: usize = 20;
 
 /// The identifier of a stream: its series and its start time.
@@ -111,8 +111,9 @@ impl Streams {
         own
     }
 
-    /// Returns the stream's increase in the window being closed, if known, and whether that increase is
-    /// complete. It is incomplete if the first sample only set the baseline.
+    /// Updates a cumulative stream's last value. Returns the stream's increase in the window being closed, if
+    /// known, and whether that increase is complete. It is incomplete if the first sample only set the
+    /// baseline.
     pub(crate) fn advance(
         &mut self,
         key: StreamKey,
@@ -196,8 +197,9 @@ impl Streams {
         forgotten
     }
 
-    /// Returns every stream with its bucket count, highest retention priority first. Sources are interleaved
-    /// by memory use, each with its newest streams first.
+    /// Returns every cumulative stream with its bucket count, ordered so that the streams to evict first come
+    /// last. Within a source, the most recently active streams come first. Sources are interleaved so that
+    /// each keeps a similar amount of memory.
     fn by_retention_priority(&self, index: &SeriesIndex) -> Vec<(StreamKey, usize)> {
         // Compare series by key, because their IDs depend on arrival order.
         let name = |series| index.entry(series).map(|entry| (&*entry.key, entry.kind));

@@ -22,7 +22,7 @@ pub struct SourceCounts {
     pub series: usize,
     /// The number of the source's series that no policy or target selects.
     pub unselected: usize,
-    /// The source's losses, if it recently reached a quota.
+    /// The data that the source lost to quotas, if it recently reached one.
     pub over_quota: Option<OverQuota>,
     /// The number of accepted points, including duplicates.
     pub accepted: u64,
@@ -35,10 +35,11 @@ pub struct SourceCounts {
     /// The number of cumulative streams evicted because the source exceeded its quota. If such a stream sends
     /// again, its increase is unknown.
     pub forgotten: u64,
-    /// Whether the newest report cannot treat the source as silent, because one of its relays is down or
-    /// lagging.
+    /// Whether one of the source's relays is down or lagging, so that missing samples in the newest report do
+    /// not prove that the source sent nothing.
     pub unheard: bool,
-    /// The data loss, if any, that prevents the replica from concluding that the source is silent.
+    /// The source's data loss, if any. While data is being lost, missing samples do not prove that the source
+    /// sent nothing.
     pub incomplete: Option<IncompleteData>,
 }
 
@@ -61,7 +62,7 @@ impl SourceCounts {
 pub struct IngestTally {
     /// The statistics of each source that has series or that a policy or token names.
     pub by_source: BTreeMap<SourceId, SourceCounts>,
-    /// The combined statistics of all other sources.
+    /// The combined statistics of all sources that have no series and that no policy or token names.
     pub others: SourceCounts,
 }
 

@@ -15,11 +15,12 @@ use crate::{
 use quorate_documents::observation::SeriesKey;
 use quorate_types::{Millis, SourceId, UnixMillis};
 
-/// The memory limit for a partition's list, enough for about 250,000 series with five short attributes.
-/// Further series are skipped without being listed.
+/// The memory limit for a partition's list of series that no policy or target selects. It is enough for about
+/// 250,000 series with five short attributes. Further series are skipped without being listed.
 const MAX_LIST_BYTES: usize = 64 * 1024 * 1024;
 
-/// The size of an entry, excluding its identity.
+/// The memory use of one entry in the list of unselected series, excluding the series' encoded name and
+/// attributes.
 const ENTRY_BYTES: usize = 128;
 
 /// A series that is received but not included in reports.
@@ -32,7 +33,8 @@ pub struct UnselectedSeries {
     pub last: UnixMillis,
     /// The interval between the two newest samples, or zero until there are two.
     pub apart: Millis,
-    /// Whether the series has been checked against the current selection.
+    /// Whether the series has been checked against the current selection (the set of series that reports
+    /// include).
     is_checked: bool,
 }
 
@@ -71,10 +73,11 @@ pub(crate) struct UnselectedList {
     /// The listed series, by source and fingerprint.
     listed: BTreeMap<SourceId, BTreeMap<u64, UnselectedSeries>>,
     bytes: usize,
-    /// The time of the newest sample among the series that did not fit into the list.
+    /// The time of the newest sample among the unselected series that were not listed because of the memory
+    /// limit.
     unlisted: Option<UnixMillis>,
-    /// The value of `unlisted` when the selection last changed. Samples of a newly selected series that is
-    /// not in the list can have been skipped only up to this time.
+    /// The value of `unlisted` when the set of selected series last changed. If a newly selected series was
+    /// never listed, its samples might have been skipped up to this time, but not later.
     unlisted_before: Option<UnixMillis>,
 }
 
@@ -91,7 +94,8 @@ impl UnselectedList {
         own
     }
 
-    /// Marks every series for rechecking, because the selection changed.
+    /// Marks every listed series for rechecking, because the set of series that policies and targets select
+    /// has changed.
     pub(crate) fn invalidate(&mut self) {
         self.listed.values_mut().flat_map(BTreeMap::values_mut).for_each(|series| series.is_checked = false);
         self.unlisted_before = self.unlisted;
@@ -110,7 +114,7 @@ impl UnselectedList {
         true
     }
 
-    /// Records a series that is not selected.
+    /// Records a series that no policy or target selects.
     pub(crate) fn add(&mut self, source: SourceId, fingerprint: u64, series: UnselectedSeries) {
         let has_capacity = self.bytes + series.bytes() <= MAX_LIST_BYTES
             && (self.listed.len() < MAX_SOURCES || self.listed.contains_key(&source));

@@ -62,11 +62,12 @@ struct WindowSamples {
     /// The time of each series' end marker.
     ended: BTreeMap<SeriesId, UnixNanos>,
     held: usize,
-    /// Each source's usage of this window. Tracked only in the shared partition.
+    /// The memory that each source uses in this window. It is tracked only in the partition that several
+    /// sources share.
     by_source: BTreeMap<SourceId, WindowUsage>,
 }
 
-/// A source's usage of a window.
+/// The number of streams and the sample memory that one source uses in a window.
 #[derive(Clone, Copy, Debug, Default)]
 struct WindowUsage {
     streams: usize,
@@ -93,8 +94,8 @@ pub(crate) struct PartitionWindows {
     open: BTreeMap<WindowIndex, WindowSamples>,
     held: usize,
     limits: PartitionLimits,
-    /// Whether several sources share the capacity. Each may use as much as remains free, so a single source
-    /// gets at most half and leaves capacity for others.
+    /// Whether several sources share the capacity. If so, a source may grow only while it uses less than the
+    /// capacity that is still free, so one source gets at most half.
     is_shared: bool,
 }
 

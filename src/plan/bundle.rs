@@ -55,8 +55,8 @@ pub enum BundleError {
     Genesis(#[from] GenesisError),
 }
 
-/// The fields of a [`Snapshot`] that exist under all rules versions, in encoding order, with an owned
-/// genesis.
+/// The fields of a [`Snapshot`] that exist under all rules versions, in encoding order. Unlike a snapshot,
+/// this struct holds the genesis by value.
 #[derive(Clone, Debug, PartialEq, Eq, BorshDeserialize)]
 struct BundleInputs {
     cluster: Digest,

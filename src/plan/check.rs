@@ -91,16 +91,17 @@ use quorate_types::{Digest, MAX_DOCUMENT_BYTES, Millis, TargetId};
 #[serde(rename_all = "snake_case")]
 pub enum PlanViolation {
     /// I1: the plan's version, cluster, epoch, cycle or time does not match the snapshot.
-    #[error("I1: the plan's version, cluster, epoch, cycle or time does not match the snapshot")]
+    #[error("I1: the plan's version, cluster, epoch, cycle or time does not match the state snapshot that it \
+         was derived from")]
     Identity,
     /// I2: the target is missing from the genesis or the snapshot.
     #[error("I2: the plan's target is unknown")]
     UnknownTarget,
     /// I3: the plan does not follow the target's newest logged plan.
-    #[error("I3: the plan does not follow the target's newest plan")]
+    #[error("I3: the plan is not the successor of the target's newest plan")]
     Order,
     /// I4: the snapshot's window is not confirmed.
-    #[error("I4: the window is not confirmed")]
+    #[error("I4: too few replica reports confirm the window that the plan is based on")]
     Unconfirmed,
     /// I5: a state in the plan does not match the target's kind.
     #[error("I5: a state in the plan does not match the target's kind")]
@@ -112,10 +113,11 @@ pub enum PlanViolation {
     #[error("I7: a state or retry period in the plan is outside the target's bounds")]
     Bounds,
     /// I8: the change exceeds the target's maximum step, or the retry overlaps the previous one.
-    #[error("I8: the change exceeds the target's maximum step, or failures would be retried twice")]
+    #[error("I8: the change exceeds the target's maximum step, or the plan would retry failed tasks that an \
+         earlier plan already retried")]
     Step,
     /// I9: the rollback state differs from the precondition.
-    #[error("I9: the rollback state differs from the precondition")]
+    #[error("I9: the rollback state differs from the precondition (the target's state before the plan)")]
     Rollback,
     /// I10: the target is still in cooldown.
     #[error("I10: the target's cooldown has not passed")]
@@ -127,13 +129,14 @@ pub enum PlanViolation {
     #[error("I12: the plan must be valid from its issue time and expire within a day")]
     Expiry,
     /// I13: the plan's evaluation time is not after its issue time.
-    #[error("I13: the plan would be evaluated before it can be applied")]
+    #[error("I13: the plan's effect would be evaluated before the plan can be applied")]
     Verification,
     /// I14: the plan's limits differ from the target's.
     #[error("I14: the plan's limits differ from the target's")]
     Limits,
     /// I15: the policy is unknown, does not match the plan, or is still in cooldown.
-    #[error("I15: the plan's policy is unknown, does not match its target or risk, or is in cooldown")]
+    #[error("I15: the plan's policy is unknown, has a different target or risk level than the plan, or is in \
+         cooldown")]
     Policy,
     /// I16: the plan exceeds the maximum document size.
     #[error("I16: the plan exceeds the maximum document size")]
@@ -141,29 +144,34 @@ pub enum PlanViolation {
     /// I17: an operator has stopped the target.
     #[error("I17: an operator has stopped the target")]
     Stopped,
-    /// I18: the policy or its target is in shadow mode, or the policy lacks an independent witness.
-    #[error("I18: the policy is in shadow mode, or has no witness that reads another owner's sources")]
+    /// I18: the policy or its target is in shadow mode, or the policy lacks an independent witness (a second
+    /// policy that confirms the symptom from another owner's data).
+    #[error("I18: the policy is in shadow mode, or has no `witness` policy that confirms the symptom from \
+         another owner's sources")]
     Shadow,
     /// I19: the change exceeds the policy's maximum step.
     #[error("I19: the change exceeds the policy's maximum step")]
     PolicyStep,
-    /// I20: the policy is paused in the direction of the change.
+    /// I20: operators have paused the policy's changes in this direction (up or down).
     #[error("I20: the policy is paused in the direction of this change")]
     Direction,
     /// I21: the plan is marked as a rollback but is not a valid one.
-    #[error("I21: the plan is marked as a rollback, but does not undo the failed plan or is not allowed to")]
+    #[error("I21: the plan is marked as a rollback, but it does not undo the plan that made things worse, or \
+         no rollback is allowed")]
     TakesBack,
     /// I22: the policy keeps failing, has a plan that awaits evaluation, or has reached its hourly plan
     /// limit.
     #[error(
-        "I22: the policy keeps failing, has a plan awaiting evaluation, or has reached its hourly plan \
-         limit"
+        "I22: the policy's plans keep making things worse, the effect of its last plan is not \
+             evaluated yet, or it has reached its hourly plan limit"
     )]
     PolicyBudget,
     /// I23: the change is within the policy's dead band, or exceeds its hourly slot budget.
-    #[error("I23: the change is smaller than the policy's dead band, or exceeds its hourly slot budget")]
+    #[error("I23: the change is smaller than the policy's `dead_band`, or exceeds the number of slots that the \
+         policy may add or remove per hour")]
     PolicySlots,
-    /// I24: the plan reverses direction too soon.
+    /// I24: the plan moves the target in the opposite direction to an earlier plan before the policy's
+    /// reversal delay has passed.
     #[error("I24: the plan reverses the direction of an earlier change sooner than the policy allows")]
     Reversal,
     /// I25: too many targets would be changing at once.
@@ -172,7 +180,7 @@ pub enum PlanViolation {
     /// I26: the plan is marked as a fallback but is not a valid one.
     #[error(
         "I26: the plan is marked as a fallback, but does not move towards the fallback state, or the \
-         policy fell back within the last hour"
+             policy already applied its fallback within the last hour"
     )]
     FallsBack,
     /// I27: the notification is a duplicate, or is for another policy's symptom.
@@ -180,16 +188,17 @@ pub enum PlanViolation {
         "I27: a notification for this symptom was already sent, or the symptom belongs to another policy"
     )]
     Notice,
-    /// I28: the metrics contradict the target's current state.
+    /// I28: the target's metrics contradict the state that its agent reports.
     #[error("I28: the metrics contradict the target's current state")]
     Contradicted,
-    /// I29: a witness of the policy has no proven finding in this window.
-    #[error("I29: one of the policy's witnesses has no proven finding in this window")]
+    /// I29: one of the policy's witnesses (other policies that must confirm its symptom) has no proven
+    /// finding in this window.
+    #[error("I29: one of the policy's `witness` policies does not confirm the symptom in this window")]
     Witness,
     /// I30: the plan does not meet the approval requirements.
     #[error(
-        "I30: the policy requires too few approvals, the plan leaves no time for them, or another plan \
-         is awaiting approval or evaluation"
+        "I30: the policy requires too few approvals, the plan expires too soon to collect approvals, \
+             or another plan is awaiting approval or evaluation"
     )]
     Approvals,
     /// I31: no finding justifies the plan.
@@ -216,10 +225,10 @@ pub struct CheckContext<'a> {
     by_name: BTreeMap<&'a str, &'a Policy>,
     /// The findings, by policy name.
     findings: BTreeMap<&'a str, Vec<&'a Finding>>,
-    /// The number of targets that are changing.
+    /// The number of targets that have a change in progress.
     changing: u64,
-    /// For each instance of a policy template that acts on its own target: how many of the template's targets
-    /// are changing, and how many targets the template has.
+    /// The counts for each policy that a template created for one specific target: how many of the template's
+    /// targets have a change in progress, and how many targets the template has in total.
     template_counts: BTreeMap<&'a str, (u64, u64)>,
 }
 
@@ -378,8 +387,8 @@ const fn is_of_kind(state: &DesiredState, kind: &TargetKind) -> bool {
     }
 }
 
-/// Returns whether a state is within the target's bounds. A state of the wrong kind passes here and violates
-/// I5.
+/// Returns whether a state is within the target's bounds. Also returns `true` for a state of the wrong kind,
+/// which invariant I5 rejects instead.
 fn in_bounds(state: DesiredState, kind: &TargetKind) -> bool {
     match (state, kind) {
         (DesiredState::Slots { slots: amount }, TargetKind::Pool { min, max, .. })

@@ -26,7 +26,8 @@ pub(crate) struct ChangeContext<'a> {
     pub(crate) finding: &'a Finding,
 }
 
-/// Returns the desired state, and the limit that reduced the change, if any.
+/// Returns the state to which a policy would change its target, and the limit that reduced the change, if
+/// any.
 ///
 /// # Errors
 /// Returns a [`HoldReason`] with the reason if no change can be made.
@@ -204,7 +205,8 @@ impl ChangeDirection {
     }
 }
 
-/// Moves the amount as far towards the requested value as the limits allow.
+/// Moves a target's slot count or number as far towards the requested value as the target's and the policy's
+/// limits allow.
 fn step_toward_requested(
     action: &PolicyAction,
     amount: u32,

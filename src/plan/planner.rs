@@ -109,7 +109,7 @@ struct CyclePlanner<'a> {
     /// cycles make no plans.
     evidence: OnceCell<(Digest, Vec<u8>)>,
     facts: OnceCell<CheckContext<'a>>,
-    /// The targets that are changing, including those with a plan in this cycle (PLAN-22).
+    /// The targets that have a change in progress, including those with a plan in this cycle (PLAN-22).
     changing: ChangingTargets,
     /// The targets that have a plan in this cycle, each with the policy that made it.
     claimed_targets: BTreeMap<TargetId, &'a Policy>,
@@ -184,15 +184,15 @@ impl<'a> CyclePlanner<'a> {
         policies
     }
 
-    /// Returns the policy's sort key: whether it has nothing to roll back, and how many of its consecutive
-    /// plans made things worse. Lower keys come first.
+    /// Returns the key that orders policies for planning, lowest first. Policies with a plan to roll back
+    /// come first. Ties go to the policy with fewer consecutive plans that made things worse.
     fn rank(&self, policy: &Policy) -> (bool, u32) {
         let state = policy.action.as_ref().and_then(|action| self.snapshot.targets.get(&action.target));
         let record = state.and_then(|state| state.records.get(&policy.name));
         (self.failed_plan(policy).is_none(), record.map_or(0, |record| record.failures_in_a_row))
     }
 
-    /// Checks that no other policy has already claimed the plan's target in this cycle (PLAN-1).
+    /// Checks that no other policy has already made a plan for the same target in this cycle (PLAN-1).
     fn check_unclaimed(&self, policy: &Policy, plan: &Plan) -> Result<(), HoldReason> {
         let Some(first) = self.claimed_targets.get(&plan.target) else { return Ok(()) };
         let ((first_is_idle, first_failed), (is_idle, failed)) = (self.rank(first), self.rank(policy));
@@ -365,8 +365,8 @@ impl<'a> CyclePlanner<'a> {
         too_many.map_or(Ok(()), |(others, most)| Err(HoldReason::TooManyChanging { others, most }))
     }
 
-    /// Returns the finding that the policy may act on and the plan's reason, or the decision that explains
-    /// why it may not act (PLAN-2 and PLAN-10).
+    /// Returns the finding that the policy is allowed to act on, with the reason to record in the plan. If
+    /// there is none, returns the decision that explains why the policy does not act (PLAN-2 and PLAN-10).
     fn actionable_finding(
         &self,
         index: usize,
@@ -547,8 +547,9 @@ fn matches_pending_advice(standing: &PendingAdvice, from: DesiredState, to: Desi
     standing.from == from && (standing.to == to || (is_retry(standing.to) && is_retry(to)))
 }
 
-/// Returns whether a policy may act on this symptom (PLAN-2). It may if the symptom holds for every value in
-/// the measured intervals. It may also act on `Blind` (no data), which triggers its fallback.
+/// Returns whether a policy is allowed to act on this symptom (PLAN-2). That is the case if the symptom holds
+/// for every value in the measured range, or if the symptom is `Blind` (no data), which triggers the policy's
+/// fallback.
 fn may_act(symptom: Symptom) -> bool {
     symptom.certainty() == Certainty::Proven || symptom == Symptom::Blind
 }

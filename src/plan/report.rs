@@ -35,7 +35,7 @@ pub enum PolicyDecision {
         /// The reason why there is no finding.
         why: QuietReason,
     },
-    /// The symptom is present, but the policy has no action and produces only the finding.
+    /// The policy's symptom is present, but the policy has no action and only produces a finding.
     Found,
     /// The symptom is present, but the policy does not act on it now.
     Held {
@@ -78,8 +78,9 @@ pub enum PolicyDecision {
 }
 
 impl PolicyDecision {
-    /// Returns the reason why the policy cannot detect anything until its series arrives or an operator
-    /// intervenes. The result is a metric label and a human-readable description.
+    /// Returns why the policy cannot detect its symptom at all, for example because its series has never
+    /// arrived. The result is a metric label and a human-readable description, or `None` if nothing prevents
+    /// detection.
     #[must_use]
     pub fn blocked_reason(&self) -> Option<(&'static str, String)> {
         match self {
@@ -163,11 +164,12 @@ pub enum Precedence {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "reason", rename_all = "snake_case")]
 pub enum HoldReason {
-    /// The reading is a range, and the symptom holds for only part of it.
+    /// The measured value is a range, and the symptom holds for only part of that range.
     Disputed,
     /// Too few replicas' reports confirm the symptom.
     Unconfirmed,
-    /// A detector found the symptom, but that kind of detector has exceeded its hourly budget of findings.
+    /// An anomaly detector found the symptom, but detectors of that kind have already produced their maximum
+    /// number of findings for this hour.
     Withheld,
     /// One of the policy's witnesses (the policies that must confirm its symptom) has no proven finding in
     /// this window.
@@ -210,9 +212,9 @@ pub enum HoldReason {
     WrongKind,
     /// The target's current state is outside its bounds.
     OutOfBounds,
-    /// The policy would add slots, but operators have paused it in that direction.
+    /// The policy would add slots, but operators have paused its increases.
     UpPaused,
-    /// The policy would remove slots, but operators have paused it in that direction.
+    /// The policy would remove slots, but operators have paused its decreases.
     DownPaused,
     /// After limits are applied, the change is smaller than the policy's dead band.
     DeadBand {
@@ -224,15 +226,17 @@ pub enum HoldReason {
         /// The time at which budget becomes available again, or `None` if the budget is zero.
         until: Option<UnixMillis>,
     },
-    /// The target was recently moved in the opposite direction.
+    /// A recent plan moved the target in the opposite direction, and the policy's reversal delay has not
+    /// passed.
     Reversal {
         /// The time at which the reversal delay ends.
         until: UnixMillis,
     },
-    /// The policy's last plan for the target was applied, but its effect has not been evaluated yet. If this
-    /// policy requires approval, another policy's plan also counts.
+    /// The policy waits because its last plan for the target was applied, but that plan's effect has not been
+    /// evaluated yet. A policy that requires approval also waits for the evaluation of other policies' plans.
     Judging {
-        /// The evaluation time. The plan is evaluated with the first window that ends at or after it.
+        /// The time at which the applied plan's effect is due to be evaluated. The evaluation uses the first
+        /// window that ends at or after this time.
         by: UnixMillis,
     },
     /// The policy has no data, but it already moved its target to the fallback state recently.
@@ -242,9 +246,9 @@ pub enum HoldReason {
     },
     /// Changing this target would exceed the limit on targets that are changing at once.
     TooManyChanging {
-        /// The number of other targets that are changing.
+        /// The number of other targets that have a change in progress.
         others: usize,
-        /// The maximum number of targets that may be changing, including this one.
+        /// The maximum number of targets that are allowed to have a change in progress, including this one.
         most: usize,
     },
     /// The policy's last plans made things worse, so its cooldown is extended.
@@ -286,15 +290,15 @@ pub enum HoldReason {
     Told,
     /// A threshold has more digits than a plan can encode.
     Unrepresentable,
-    /// The policy's template has halted, because its plans made things worse or were undone on several
-    /// targets.
+    /// The template that created this policy has halted, because plans from the template made things worse or
+    /// were undone on several targets.
     Halted {
         /// The time at which the template halted.
         since: UnixMillis,
-        /// Some of the targets that caused the halt.
+        /// Some of the targets whose harmful or undone plans caused the policy template to halt.
         targets: Vec<TargetId>,
     },
-    /// Something outside quorate keeps resetting the target.
+    /// Something outside quorate keeps undoing the plans that are applied to the target.
     Contested {
         /// The number of plans that were undone.
         times: u32,
@@ -306,7 +310,7 @@ pub enum HoldReason {
         /// When the cooldown ends.
         until: UnixMillis,
     },
-    /// The target's last plans were not applied.
+    /// The target is in backoff, because its last plans were not applied.
     Unapplied {
         /// The number of consecutive plans that were not applied.
         times: u32,
@@ -339,7 +343,7 @@ impl fmt::Display for PolicyDecision {
                 let why = match why {
                     ShadowReason::Mode => "",
                     ShadowReason::Target => " (set by the target's `mode`)",
-                    ShadowReason::Unwitnessed => " (no witness reads another owner's sources)",
+                    ShadowReason::Unwitnessed => " (acting requires a `witness` policy that reads another owner's sources)",
                 };
                 write!(
                     f,
@@ -357,7 +361,7 @@ const fn limit_suffix(limited_by: Option<ChangeLimit>) -> &'static str {
         Some(ChangeLimit::Bounds) => ", limited by the target's bounds",
         Some(ChangeLimit::TargetStep) => ", limited by the target's maximum step",
         Some(ChangeLimit::PolicyStep) => ", limited by the policy's maximum step",
-        Some(ChangeLimit::SlotsPerHour) => ", limited by the policy's slots per hour",
+        Some(ChangeLimit::SlotsPerHour) => ", limited by the policy's `up_per_hour` or `down_per_hour`",
     }
 }
 
@@ -365,7 +369,7 @@ impl fmt::Display for QuietReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoSymptom => f.write_str("no symptom"),
-            Self::NeverSeen => f.write_str("it has not read a value yet"),
+            Self::NeverSeen => f.write_str("the policy has not read a value yet"),
             Self::IntervalNotLearned => {
                 f.write_str("the sample interval of its series has not been learned yet")
             }
@@ -385,9 +389,9 @@ impl fmt::Display for QuietReason {
 impl fmt::Display for Precedence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::TakesBack => "it is rolling back a plan that made things worse",
-            Self::FailedLess => "it has fewer consecutive plans that made things worse",
-            Self::StandsFirst => "it is listed earlier in the policy file",
+            Self::TakesBack => "that policy is rolling back a plan that made things worse",
+            Self::FailedLess => "that policy has fewer consecutive plans that made things worse",
+            Self::StandsFirst => "that policy is listed earlier in the policy file",
         })
     }
 }
@@ -396,18 +400,20 @@ impl fmt::Display for HoldReason {
     #[expect(clippy::too_many_lines, reason = "one arm for each reason")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Disputed => f.write_str("the reading is a range, and only part of it shows the symptom"),
+            Self::Disputed => f.write_str("the value is known only as a range, and only part of that range meets the policy's \
+                 condition"),
             Self::Unconfirmed => f.write_str("too few replica reports confirm this window"),
-            Self::Withheld => f.write_str("this kind of detector has used up its hourly budget of findings"),
+            Self::Withheld => f.write_str("this kind of detector has reached its limit of findings per hour"),
             Self::Unwitnessed { by } => {
-                write!(f, "its witness policy {by} has no proven finding in this window")
+                write!(f, "its witness policy {by} must confirm the symptom, but has no definite finding in this \
+                     window")
             }
             Self::Awaiting { until } => {
                 write!(f, "the target's newest plan is waiting for operator approval until {}", Utc(*until))
             }
             Self::UnknownTarget => f.write_str("the policy's target is not in the cluster's configuration"),
             Self::TargetTaken { by, wanted, because } => {
-                write!(f, "it would set {wanted}, but policy {by} takes precedence: {because}")
+                write!(f, "this policy would set {wanted}, but policy {by} takes precedence: {because}")
             }
             Self::Stopped { by } => write!(f, "the target is stopped by {}", by.join(", ")),
             Self::Contradicted { said: reported, seen, since } => {
@@ -426,12 +432,14 @@ impl fmt::Display for HoldReason {
             Self::SlotsPerHour { until: Some(until) } => {
                 write!(
                     f,
-                    "the policy's hourly slot budget in this direction is used up until {}",
+                    "the policy has reached its hourly limit for this direction (`up_per_hour` or \
+                         `down_per_hour`), and waits until {}",
                     Utc(*until)
                 )
             }
             Self::SlotsPerHour { until: None } => {
-                f.write_str("the policy's hourly slot budget in this direction is zero")
+                f.write_str("the policy's hourly limit for this direction (`up_per_hour` or `down_per_hour`) is \
+                     zero")
             }
             Self::Reversal { until } => {
                 write!(
@@ -443,8 +451,8 @@ impl fmt::Display for HoldReason {
             Self::Judging { by } => {
                 write!(
                     f,
-                    "the target's last plan awaits evaluation in the first window that ends at or after \
-                     {by}"
+                    "waiting until the effect of the target's last plan is evaluated, in the first \
+                         window that ends at or after {by}"
                 )
             }
             Self::FellBack { until } => {
@@ -500,8 +508,8 @@ impl fmt::Display for HoldReason {
             Self::Halted { since, targets } => {
                 write!(
                     f,
-                    "the policy's template has been halted since {}, because its plans made things \
-                         worse or were undone on {}",
+                    "this `for_each` policy has been halted for all its targets since {}, because its \
+                         plans made things worse or were undone on {}",
                     Utc(*since),
                     format_truncated_names(targets)
                 )?;
@@ -515,8 +523,8 @@ impl fmt::Display for HoldReason {
                      gets no plans until you run `quorate resume`"
             ),
             Self::PausedByHand => f.write_str(
-                "the target was paused outside quorate, and the policy does not set `undo_manual_pause \
-                 = true`",
+                "the target was paused outside quorate, and the policy may not resume it because it \
+                     does not set `undo_manual_pause = true`",
             ),
             Self::ChangedByHand { until } => {
                 write!(f, "the target was changed manually; cooldown until {}", Utc(*until))
@@ -529,10 +537,11 @@ impl fmt::Display for HoldReason {
                 )
             }
             Self::Answered => {
-                f.write_str("too few of the counted events happened after the target's last change")
+                f.write_str("the events counted since the target's last change are too few to reach the policy's \
+                     threshold again")
             }
             Self::Rejected { violations } => {
-                f.write_str("the checker refused the plan: ")?;
+                f.write_str("the safety checker refused the plan: ")?;
                 for (index, violation) in violations.iter().enumerate() {
                     let comma = if index == 0 { "" } else { ", " };
                     write!(f, "{comma}{violation}")?;

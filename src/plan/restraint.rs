@@ -13,8 +13,8 @@ pub(crate) fn restraints_for_action(snapshot: &Snapshot<'_>, action: &PolicyActi
     snapshot.restraints.targets.get(&action.target).copied().unwrap_or_default()
 }
 
-/// Checks that no halt, manual change or unapplied plan prevents the policy from moving its target to the
-/// desired state. Rollbacks are exempt.
+/// Checks that the policy's plan is not blocked by a halted policy template, a manual change to the target,
+/// or the backoff after unapplied plans. Rollbacks are exempt.
 pub(crate) fn check_restraints(
     snapshot: &Snapshot<'_>,
     (policy, action): (&Policy, &PolicyAction),

@@ -145,8 +145,8 @@ pub(crate) fn point_interval(of: i64) -> Interval {
     Interval { low: point, median: point, high: point }
 }
 
-/// Returns a plan digest that gives the target a cooldown jitter of `parts`/1024, if the digest belongs to
-/// the target's newest plan and that plan has sequence number zero (PLAN-25).
+/// Returns a plan digest that produces a cooldown jitter of `parts`/1024 for the target (PLAN-25). Use it as
+/// the digest of the target's newest plan, with sequence number zero.
 pub(crate) fn plan_digest_with_jitter(target: &TargetId, parts: u8) -> Digest {
     /// The digests found so far, by target and jitter. They are cached because finding one takes about 256
     /// tries.

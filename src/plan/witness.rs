@@ -25,7 +25,8 @@ pub enum WitnessError {
     )]
     NoWitness,
     /// A series does not name its source, so it could come from any source.
-    #[error("a series of policy {policy} names no `source`")]
+    #[error("a series of policy {policy} names no `source`, so its owner cannot be determined; set `source` on \
+         the series")]
     AnySource {
         /// The policy that reads the series without a source: either the policy being checked or one of its
         /// `witness` policies.
@@ -39,8 +40,10 @@ pub enum WitnessError {
         /// The source that has no owner.
         source_id: SourceId,
     },
-    /// The policy and its witnesses read sources of the same owner.
-    #[error("the policy and its `witness` policy both read sources owned by {owner}")]
+    /// The policy and its witnesses (the policies that must confirm its symptom) read sources of the same
+    /// owner, so they are not independent.
+    #[error("the policy and its `witness` policy both read sources owned by {owner}, so that owner alone could \
+         trigger a plan; use a `witness` policy that reads another owner's sources")]
     SameOwner {
         /// The owner whose sources both the policy and its witness policy read.
         owner: String,

@@ -179,7 +179,7 @@ impl RelayEndpoint {
             return refused(status, why);
         }
         if encoding.is_some_and(|encoding| encoding.len() > MAX_HEADER_BYTES) {
-            return refused(StatusCode::BAD_REQUEST, "the content encoding is too long".to_owned());
+            return refused(StatusCode::BAD_REQUEST, "the Content-Encoding header is too long".to_owned());
         }
         let tenant = client_name_of(by, &batch);
         let now = wall_clock();
@@ -252,9 +252,9 @@ impl RelayEndpoint {
     }
 }
 
-/// Returns the client name under which a body is queued, which is the name of its token. Without a token, the
-/// name is the unauthenticated source of the body's first point. That separates engines that run on the same
-/// machine.
+/// Returns the client name under which a request body is queued, normally the name of the request's token.
+/// Without a token, it is the source name of the body's first point, so that engines on the same machine
+/// count as separate clients.
 fn client_name_of(by: &Extensions, batch: &Batch) -> QueueClient {
     let token = by.get().map(TokenName::as_str);
     token.or_else(|| batch.sources().next()).map_or_else(QueueClient::default, QueueClient::named)

@@ -8,10 +8,10 @@ use std::{
 
 use crate::queue::{MAX_QUEUE_CLIENTS, QueueClient};
 
-/// The maximum number of characters forwarded from a replica's message.
+/// The maximum number of characters of a replica's error message that the relay forwards to a client.
 const MAX_MESSAGE_CHARS: usize = 1_024;
 
-/// The maximum number of losses described in one response.
+/// The maximum number of messages about lost lineage events that one response includes.
 const MAX_MESSAGES: usize = 8;
 
 /// The maximum number of requests per client that the relay remembers in order not to report their lost
@@ -44,7 +44,8 @@ impl UnreportedLosses {
         self.update(client, |notice| {
             if notice.reported.insert(sequence) && notice.messages.len() <= MAX_MESSAGES {
                 notice.messages.push(match notice.messages.len() {
-                    MAX_MESSAGES => "a replica also rejected events of other earlier requests".to_owned(),
+                    MAX_MESSAGES => "a replica also rejected events of further earlier requests, which are not listed \
+                         here".to_owned(),
                     _ => format!("a replica rejected events of an earlier request: {message}"),
                 });
             }
@@ -65,8 +66,8 @@ impl UnreportedLosses {
         let notice = notices.get_mut(client)?;
         let mut messages = std::mem::take(&mut notice.messages);
         if std::mem::take(&mut notice.has_dropped) {
-            let dropped = "earlier requests did not reach a replica, so that replica cannot determine the \
-                     hazards of any data set";
+            let dropped = "earlier requests did not reach a replica, so that replica is missing lineage events and \
+                 cannot determine the hazards of any data set";
             messages.insert(0, dropped.to_owned());
         }
         (!messages.is_empty()).then(|| messages.join("; "))

@@ -57,9 +57,9 @@ pub(crate) const LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
     longest_asked: Millis::from_secs(1),
 };
 
-/// The maximum number of bodies that a sender takes from the queue at once. [`MAX_HELD_BYTES`] approximately
-/// limits their total size. Both limits are large enough to keep a sender busy during a disk sync, and small
-/// enough for a relay with 13 senders.
+/// The maximum number of request bodies that a sender takes from the queue at once. [`MAX_HELD_BYTES`]
+/// approximately limits their total size. Both limits are large enough to keep a sender busy during a disk
+/// sync, and small enough to fit in memory when a relay forwards to 13 replicas.
 const MAX_HELD: usize = 64;
 const MAX_HELD_BYTES: u64 = 4 * 1024 * 1024;
 
@@ -118,8 +118,8 @@ pub(crate) struct SenderParts {
     pub(crate) state: SharedSenderState,
     pub(crate) notices: UnreportedLosses,
     pub(crate) max_age: Millis,
-    /// The shutdown signal. Once it is true, the sender sends what it can and does not wait for a replica
-    /// that is down.
+    /// The shutdown signal. Once it is true, the sender keeps forwarding queued requests while its replica is
+    /// reachable, but does not wait for a replica that is down.
     pub(crate) shutdown: watch::Receiver<bool>,
 }
 
@@ -259,8 +259,8 @@ impl ReplicaSender {
         Ok(has_taken)
     }
 
-    /// Removes and returns the buffered bodies that match the predicate. If a removed body was the probe of a
-    /// client in backoff, that client may send a new probe.
+    /// Removes and returns the buffered request bodies that match the predicate. A client in backoff sends
+    /// one body at a time as a probe. If that body is removed, the client is allowed to send another.
     fn remove_buffered(&mut self, is_withdrawn: impl Fn(&QueueEntry) -> bool) -> Vec<QueueEntry> {
         if !self.held.iter().any(&is_withdrawn) {
             return Vec::new();
@@ -516,7 +516,8 @@ mod tests {
     use quorate_monitor::{Batch, MetricKind, MetricSample, SampleValue, UnixNanos};
     use quorate_types::{Quantity, SourceId};
 
-    /// Retrying a body that no replica will ever accept would block all later bodies.
+    /// A request body that no replica will ever accept must not be retried, because it would block all later
+    /// bodies.
     #[test]
     fn authorization_errors_are_retried_but_a_wrong_source_is_not() {
         assert!(is_retryable(StatusCode::UNAUTHORIZED) && is_retryable(StatusCode::FORBIDDEN));

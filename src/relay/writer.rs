@@ -25,8 +25,8 @@ use quorate_types::UnixMillis;
 
 const LOG_TARGET: &str = "quorate::relay::keeper";
 
-/// The capacity of the writer's request channel. It covers the requests of all senders and the bodies within
-/// the ingest endpoint's own limit.
+/// The capacity of the queue writer's request channel. It is enough for the requests of all sender tasks plus
+/// all request bodies that the ingest endpoint accepts at once.
 const MAX_WAITING: usize = 4_096;
 
 /// The maximum number of requests per batch, which bounds the wait for a response.
@@ -36,8 +36,9 @@ const MAX_BATCH_REQUESTS: usize = 1_024;
 /// written.
 const MAX_COMMIT_BYTES: usize = 8 * 1024 * 1024;
 
-/// How long a client waits for the disk. A commit normally takes milliseconds. Without this timeout, a hung
-/// disk would block an engine's slots for its exporters' full 10 s timeout.
+/// How long a client's request waits for its body to be written to disk. A write normally takes milliseconds.
+/// Without this timeout, a hung disk would block the engine's tasks until their telemetry exporters time out
+/// after 10 s.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A body's memory permit. It is released when the body leaves memory, even if the request has already timed
@@ -340,7 +341,8 @@ impl<D: Disk> WriterLoop<D> {
         if let Some(damage) = damage.filter(|damage| before.unreadable.as_ref() != Some(damage)) {
             tracing::warn!(
                 target: LOG_TARGET,
-                %damage, "skipped an unreadable part of the queue; its bodies are lost and counted as damage"
+                %damage, "skipped an unreadable part of the queue; the requests in it are lost, and are counted \
+                     as dropped with the reason `damage`"
             );
         }
         let durable = self.queue.newest_durable_sequence();

@@ -242,8 +242,8 @@ impl ControlTask {
         if !self.gate.may_report() {
             tracing::debug!(
                 target: LOG_TARGET,
-                %window, "skipping the window's report: the clock is off, the journal was lost, or the \
-                     certified state has not arrived yet"
+                %window, "not sending a report for this window: this replica's clock is wrong, its journal was \
+                     lost, or it is still waiting for the certified state from its peers"
             );
             return;
         }
@@ -350,7 +350,7 @@ impl ControlTask {
         }
     }
 
-    /// Passes a block's changes to each component.
+    /// Passes the state changes that a committed block caused to each component of the control task.
     fn on_block_folded(&mut self, folded: FoldedBlock) {
         let (now, state) = (clock::wall_clock(), self.cycle.state());
         let FoldedBlock { block, changes, .. } = &folded;
@@ -430,7 +430,7 @@ impl ControlTask {
         if let Err(error) = self.cycle.install(&snapshot.to_bytes()) {
             return Err(ControlExit::Unreadable(height, error));
         }
-        tracing::info!(target: LOG_TARGET, %height, %state, "installed a certified state");
+        tracing::info!(target: LOG_TARGET, %height, %state, "replaced this replica's state with a snapshot that a quorum certified");
         self.installed = height;
         self.gate.state_installed();
         self.on_state_restored();
@@ -453,7 +453,7 @@ impl ControlTask {
         self.published.publish_skipped_outcomes(self.cycle.state());
     }
 
-    /// Updates which endorsements the cycle must withhold, then publishes the status.
+    /// Updates which kinds of documents the control cycle must not sign, then publishes the status.
     fn publish(&mut self) {
         self.cycle.withhold(self.gate.withheld_endorsements());
         self.publish_status();

@@ -24,8 +24,8 @@ use quorate_consensus_io::{task::InjectedFaults, transport::LinksStatus};
 use quorate_knowledge::conduct::{DrillFault, DrillRecord};
 use quorate_types::{CommitteeSize, Millis, ReplicaIndex, UnixMillis};
 
-/// The margin added to silence timeouts. A peer sends a report in every window, so it counts as failed after
-/// two windows plus this margin without a frame.
+/// The margin added to the timeout for detecting a failed peer during a drill. A peer sends a report in every
+/// window, so it counts as failed if nothing arrives from it for two windows plus this margin.
 const SILENCE_MARGIN: Millis = Millis::from_secs(3);
 
 /// The local state of a drill whose start this replica observed.
@@ -91,7 +91,7 @@ impl LocalDrill {
                 self.agreed = (agreed, elapsed);
             }
             if elapsed > self.agreed.1.plus(window.times(3)).plus(SILENCE_MARGIN) {
-                self.report.ended_for.get_or_insert_with(|| "windows stopped closing".to_owned());
+                self.report.ended_for.get_or_insert_with(|| "the cluster stopped closing telemetry windows".to_owned());
             }
         }
         let is_ordered = ordered.is_some_and(|ordered| ordered.request == *request);
@@ -135,8 +135,8 @@ impl LocalDrill {
     }
 }
 
-/// Wraps the ingest endpoint so that it returns 503 during a drill that stops the relay. A relay keeps
-/// rejected requests and resends them later.
+/// Wraps the ingest endpoint so that it returns 503 during a drill that simulates a relay outage. A relay
+/// keeps rejected requests and resends them later.
 pub(crate) fn reject_during_drill(endpoint: Router, failure: watch::Receiver<Option<DrillFault>>) -> Router {
     endpoint.route_layer(from_fn(move |request: Request, next: Next| {
         let is_shut = matches!(*failure.borrow(), Some(DrillFault::StopRelay {}));

@@ -116,8 +116,8 @@ impl EpochHistory {
     }
 
     /// Enters the newest epoch by opening its journal. If the journal records the end of that epoch,
-    /// continues with the next one. A missing journal is created only for the epoch `first_start`. For any
-    /// other epoch without a journal, returns `None`.
+    /// continues with the next one. If the journal is missing, it is created only if the epoch is
+    /// `first_start`. Otherwise a missing journal makes this return `None`.
     ///
     /// # Errors
     /// Returns [`ReplicaError`] if a file cannot be used or this replica is not a member of the newest epoch.

@@ -60,7 +60,7 @@ pub enum ReplicaError {
     Incomplete {
         /// The path of the genesis file.
         path: PathBuf,
-        /// The incomplete target.
+        /// The error that names the target without an owner or an agent key.
         error: IncompleteTarget,
     },
     /// The key file cannot be used.
@@ -84,7 +84,8 @@ pub enum ReplicaError {
     /// The root that adds this replica has not taken effect yet.
     #[error("this replica's first epoch has not started yet")]
     NotYet,
-    /// The replica cannot sign a closing statement for the epoch.
+    /// The replica cannot close the epoch, which means signing a statement of its final position so that the
+    /// cluster can recover from a lost quorum.
     #[error("this replica cannot close epoch {epoch}: {why}")]
     NotClosed {
         /// The epoch that was to be closed.
@@ -116,7 +117,7 @@ pub enum ReplicaError {
         path: PathBuf,
         /// The epoch whose journal is missing.
         epoch: Epoch,
-        /// The source that shows that the replica has run in this epoch: a file or a list of peers.
+        /// The evidence that the replica has run in this epoch: either a file or a list of peers.
         shown_by: String,
     },
     /// The links to the peers cannot be started.

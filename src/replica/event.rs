@@ -51,8 +51,8 @@ pub enum ReplicaEvent {
         replica: String,
         /// The number of the control cycle.
         cycle: CycleNumber,
-        /// The policy that produced the finding. Absent if the finding is about the control loop itself, or
-        /// about an agent's receipt that the metrics contradict.
+        /// The policy that produced the finding. Absent for findings about the control loop itself, and for
+        /// findings that the metrics contradict an agent's receipt.
         policy: Option<String>,
         /// If the metrics contradict what an agent reported in a receipt, a description of the target, the
         /// series and that receipt.
@@ -202,7 +202,7 @@ pub enum ReplicaEvent {
         offender: String,
         /// The kind of offence.
         kind: EvidenceKind,
-        /// The subject of the offending statements.
+        /// A description of what the offender's signed statements refer to.
         about: String,
         /// SHA-256 of the evidence.
         digest: Digest,
@@ -248,7 +248,8 @@ pub fn finding_details(symptom: &str, observed: Option<&str>, against: Option<&s
     let mut details = format_observation(observed, against);
     if symptom == Symptom::Disputed.as_str() {
         details.push_str(
-            "; the range is too wide to decide (differing reports, a histogram bucket or lost samples)",
+            "; the value is known only as a range that is too wide to evaluate the condition (because \
+                 replica reports differ, a histogram bucket is wide or samples were lost)",
         );
     }
     details
@@ -270,8 +271,8 @@ pub(crate) fn describe_alarm(alarm: &CycleAlarm) -> String {
             format!("{by} signed the digest {theirs} for {}, but this replica derived nothing", name(subject))
         }
         CycleAlarm::OwnContradiction { subject, endorsed, derived } => format!(
-            "{} was previously endorsed as {endorsed} but is now derived as {derived}; refusing to \
-             sign it again",
+            "{} had the digest {endorsed} when this replica signed it, but now has the digest \
+                 {derived}; refusing to sign it again",
             name(subject)
         ),
     }
@@ -350,7 +351,8 @@ impl fmt::Display for ReplicaEvent {
                 write!(f, "{replica} checkpoint at height {height}, state {state:?}")
             }
             Self::Installed { replica, height, state } => {
-                write!(f, "{replica} continues from height {height}, with the state {state:?} from its peers")
+                write!(f, "{replica} continues from height {height}, after downloading the state {state:?} from \
+                     its peers")
             }
             Self::Conduct { replica, fact } => write!(f, "{replica}: {fact}"),
             Self::Evidence { replica, offender, kind, about, .. } => {
@@ -375,7 +377,9 @@ mod tests {
     fn a_disputed_finding_names_every_possible_cause() {
         assert_eq!(
             finding_details("disputed", Some("1..5"), Some("2")),
-            ": 1..5, compared with 2; the range is too wide to decide (differing reports, a histogram bucket or lost samples)"
+            ": 1..5, compared with 2; the value is known only as a range that is too wide to evaluate \
+                 the condition (because replica reports differ, a histogram bucket is wide or samples were \
+                 lost)"
         );
     }
 }

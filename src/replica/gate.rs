@@ -12,8 +12,8 @@ use quorate_types::{Height, Millis};
 pub(crate) struct Blockers {
     /// This clock's offset from the quorum's median, if it exceeds the tolerance.
     pub(crate) clock_off_ms: Option<i64>,
-    /// Whether signing could equivocate: the journal is lost or stale, the epoch is closed, or another
-    /// process uses the key.
+    /// Whether the replica must not sign because it might contradict an earlier signature. This applies if
+    /// its journal is lost or stale, it has closed the epoch for recovery, or another process uses its key.
     pub(crate) is_silent: bool,
     /// The height at which a quorum certified a state that differs from the local one.
     pub(crate) diverged: Option<Height>,
@@ -37,7 +37,7 @@ impl Gate {
         Self { quorum, clock_tolerance, store_lag_max, blockers: Blockers::default(), awaits_state: false }
     }
 
-    /// Adopts the clock tolerance of this genesis for the next [`Self::observe`].
+    /// Adopts the clock tolerance of this genesis. It takes effect at the next call to [`Self::observe`].
     pub(crate) fn update_clock_tolerance(&mut self, genesis: &Genesis) {
         self.clock_tolerance = genesis.parameters.clock_tolerance(genesis.rules);
     }
@@ -134,7 +134,7 @@ mod tests {
         ClockOff,
         JournalLost,
         KeyInUse,
-        /// The database's height while consensus is at 100.
+        /// The height stored in the database. The committed height in this test is 100.
         Stored(u64),
         AwaitState,
         Diverge,

@@ -38,7 +38,8 @@ impl LineageFile {
             if error.kind() != io::ErrorKind::NotFound {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    path = %path.display(), %error, "cannot read the saved lineage; runs that are currently open will not be tracked"
+                    path = %path.display(), %error, "cannot read the saved lineage events; workflow runs that are already in progress \
+                         will not be checked for hazards"
                 );
             }
             Lineage::default()
@@ -46,8 +47,8 @@ impl LineageFile {
         Self { lineage, path, saving: None }
     }
 
-    /// Saves the lineage now and then periodically. The caller holds the journal, so no other replica writes
-    /// to this directory.
+    /// Saves the lineage state now and then periodically. The caller must hold the journal's lock, which
+    /// ensures that no other replica writes to this directory.
     pub(crate) async fn start_saving(&mut self) {
         if self.saving.is_some() {
             return;
@@ -82,7 +83,8 @@ async fn save(lineage: &Lineage, path: &Path, saved: SavePoint, worked_before: b
         if let (Err(error), true) = (&written, worked_before) {
             tracing::warn!(
                 target: LOG_TARGET,
-                path = %path.display(), %error, "cannot save the lineage; open runs would be lost on restart"
+                path = %path.display(), %error, "cannot save the lineage events; after a restart, this replica would have no record of \
+                     the workflow runs in progress"
             );
         }
         written.is_ok()

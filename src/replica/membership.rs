@@ -46,8 +46,8 @@ pub struct PendingMember {
     genesis: Genesis,
     key: SecretKey,
     epochs: EpochHistory,
-    /// The keys and addresses of the other replicas in the root that adds this replica. The root was supplied
-    /// manually, so it is used only to find peers to query.
+    /// The keys and addresses of the other replicas in the root that adds this replica. An operator supplied
+    /// that root and it is not yet trusted, so these entries are used only to find peers to query.
     others: Vec<(PublicKey, String)>,
 }
 
@@ -136,7 +136,8 @@ impl Membership {
             return Err(cannot("it does not have the epoch's initial state"));
         }
         if opened.committed_height() == Height::ZERO {
-            return Err(cannot("no block was committed in this epoch; create the cluster again"));
+            return Err(cannot("no block was committed in this epoch, so there is no state to recover; create the cluster \
+                 again"));
         }
         let state =
             rebuild_cycle_at(opened.committed_height(), cycle_config, &remembered)?.snapshot_in_chunks();
@@ -206,7 +207,7 @@ impl PendingMember {
                     Some(Ok(())) => is_news = true,
                     // This peer is faulty. Another peer will return the valid ending.
                     Some(Err(error @ ReplicaError::Ending { .. })) => {
-                        tracing::warn!(target: LOG_TARGET, %error, peer = address, "refused an invalid epoch ending from a peer");
+                        tracing::warn!(target: LOG_TARGET, %error, peer = address, "a peer sent an invalid proof that an epoch has ended; ignoring it");
                     }
                     Some(Err(error)) => return Err(error),
                     None => {}

@@ -49,8 +49,8 @@ use quorate_knowledge::log::change::{FoldChange, PlanEffect};
 use quorate_runtime::dependencies::encode_dependency_metrics;
 use quorate_types::{Millis, TargetId};
 
-/// Histogram buckets in seconds, ranging from a cycle in a fast replay to a cycle that waits for its
-/// deadline.
+/// The histogram buckets for plan latency, in seconds. They range from the time of a control cycle during a
+/// fast replay to that of a cycle that waits until its deadline.
 const PLAN_LATENCY_BUCKETS: [f64; 11] = [0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -196,7 +196,7 @@ impl Metrics {
     /// Returns the counter families that have a `kind` label, each with its metric name and help text.
     const fn counters_by_kind(&self) -> [(&'static str, &'static str, &Family<KindLabel, Counter>); 15] {
         [
-            ("windows_closed", "Windows closed, by finality", &self.windows_closed),
+            ("windows_closed", "Windows closed, by whether enough replica reports confirmed them", &self.windows_closed),
             (
                 "target_facts",
                 "Events on targets, by kind: observed states, manual changes, withdrawn plans and \
@@ -206,7 +206,7 @@ impl Metrics {
             ("findings", "Findings, by symptom", &self.findings),
             ("plans_refused", "Certified plans that were refused, by reason", &self.plans_refused),
             ("receipts_logged", "Agents' receipts, by outcome", &self.receipts_logged),
-            ("plan_effects", "Evaluated plans, by effect", &self.plan_effects),
+            ("plan_effects", "Plans whose effect on the symptom was evaluated, by result", &self.plan_effects),
             (
                 "advice_scored",
                 "Evaluated shadow-mode plans, by whether the symptom persisted without action",
@@ -254,14 +254,15 @@ impl Metrics {
         }
         let mut counter = |name, help, counter: &Counter| registry.register(name, help, counter.clone());
         counter("window_gaps", "Ranges of windows that no replica reported", &self.window_gaps);
-        counter("plans_logged", "Plans that took effect", &self.plans_logged);
+        counter("plans_logged", "Plans committed to the plan log", &self.plans_logged);
         counter("heads_derived", "Heads derived", &self.heads_derived);
         counter(
             "malformed_commands",
             "Committed commands that could not be decoded",
             &self.malformed_commands,
         );
-        let help = "Receipts that a target's agent could not deliver, according to its newest receipt";
+        let help = "Receipts that a target's agent could not deliver, as counted in the newest receipt from that \
+             agent";
         registry.register("receipts_lost", help, self.receipts_lost.clone());
         let help = "Seconds from a window's end until its plan is logged";
         registry.register("plan_seconds", help, self.plan_seconds.clone());
@@ -334,7 +335,7 @@ impl MetricSources {
         counter("points_accepted", "Accepted data points", self.monitor.accepted_points())?;
         counter(
             "monitor_overloads",
-            "Batches that arrived while the monitor's queue was full",
+            "Telemetry batches that arrived while the ingest queue was full",
             self.monitor.overloads(),
         )?;
         let store = self.status.borrow().store.clone();
@@ -414,13 +415,13 @@ impl MetricSources {
                 ConstCounter::new(*points).encode(rejected.encode_family(&labels)?)?;
             }
         }
-        let help = "Series in the monitor, by source";
+        let help = "Telemetry series that this replica tracks, by source";
         let mut series = encoder.encode_descriptor("source_series", help, None, MetricType::Gauge)?;
         for (source, counts) in all() {
             let labels = [("source", source)];
             ConstGauge::new(counts.series as u64).encode(series.encode_family(&labels)?)?;
         }
-        let help = "Cumulative streams that were evicted because their source exceeded its quota";
+        let help = "Cumulative series that were evicted from memory because their source exceeded its quota";
         let mut forgotten =
             encoder.encode_descriptor("source_streams_forgotten", help, None, MetricType::Counter)?;
         for (source, counts) in all() {
@@ -434,15 +435,15 @@ impl MetricSources {
             let labels = [("source", source)];
             ConstGauge::new(counts.left_out as u64).encode(left_out.encode_family(&labels)?)?;
         }
-        let help = "1 while a relay for the source is down or lagging, so missing data is not treated as \
-             silence";
+        let help = "1 while a relay for the source is down or lagging, so missing data is not taken to mean that \
+             the source has stopped sending";
         let mut unheard = encoder.encode_descriptor("source_unheard", help, None, MetricType::Gauge)?;
         for (source, counts) in all() {
             let labels = [("source", source)];
             ConstGauge::new(u64::from(counts.unheard)).encode(unheard.encode_family(&labels)?)?;
         }
-        let help = "1 while samples from the source may have been lost, so missing data does not prove that it is \
-             silent, by cause";
+        let help = "1 while samples from the source may have been lost, so missing data does not prove that the \
+             source has stopped sending; labelled by the cause of the loss";
         let mut unknown = encoder.encode_descriptor("source_unknown", help, None, MetricType::Gauge)?;
         for (source, incomplete) in
             all().filter_map(|(source, counts)| Some((source, counts.incomplete.as_ref()?)))
@@ -459,9 +460,9 @@ impl MetricSources {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)
         };
-        gauge("ready", "1 when the replica is participating fully", u64::from(status.is_ready()))?;
+        gauge("ready", "1 when the replica is ready: it takes part fully in consensus and plan signing", u64::from(status.is_ready()))?;
         gauge("pending_commands", "Commands waiting to be committed", pending as u64)?;
-        gauge("series", "Series in the monitor", self.monitor.series())?;
+        gauge("series", "Telemetry series that this replica tracks", self.monitor.series())?;
         gauge("epoch", "The current epoch", status.epoch.number())?;
         gauge("view", "The consensus view", status.view.number())?;
         gauge("height", "The newest committed height", status.height.number())?;
@@ -488,15 +489,15 @@ impl MetricSources {
         gauge("cycle", "The newest control cycle", status.cycle.number())?;
         gauge(
             "agreed_time_milliseconds",
-            "Agreed time as a Unix timestamp",
+            "The cluster's time, agreed through consensus, as a Unix timestamp",
             status.agreed_time_ms.as_millis(),
         )?;
         let lag = status.windows.lag_ms.as_millis();
         gauge("window_lag_milliseconds", "Age of the newest closed window", lag)?;
         gauge("store_lag_heights", "Committed blocks not yet stored in Postgres", status.store.lag_heights)?;
         let lag = status.store.lag_ms.as_millis();
-        let help = "Time by which the newest block in Postgres lags behind the newest committed block, in agreed \
-             time";
+        let help = "Time by which the newest block in Postgres lags behind the newest committed block, measured \
+             by the cluster's agreed clock";
         gauge("store_lag_milliseconds", help, lag)?;
         gauge(
             "store_up",
@@ -506,10 +507,10 @@ impl MetricSources {
         let help = "1 when plan signing is paused because Postgres lags too far behind";
         gauge("store_holds_plans", help, u64::from(status.store.holds_plans))?;
         if let Some(head) = status.head {
-            gauge("head_number", "The newest certified head", head.number.number())?;
+            gauge("head_number", "Number of the newest certified head", head.number.number())?;
             gauge(
                 "head_time_milliseconds",
-                "Agreed time of the newest certified head, as a Unix timestamp",
+                "Time of the newest certified head by the cluster's agreed clock, as a Unix timestamp",
                 head.time_ms.as_millis(),
             )?;
         }
@@ -528,7 +529,7 @@ fn encode_store_state(
     encoder: &mut DescriptorEncoder<'_>,
     status: &StatusSnapshot,
 ) -> Result<(), std::fmt::Error> {
-    let help = "1 for the current state of the store";
+    let help = "1 for the current state of this replica's Postgres writer, 0 for the other states";
     let mut states = encoder.encode_descriptor("store_state", help, None, MetricType::Gauge)?;
     for state in StoreState::all() {
         let labels = [("state", state.as_str())];

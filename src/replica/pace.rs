@@ -17,12 +17,12 @@ use quorate_types::{Digest, Millis, UnixMillis};
 /// The length of the baseline period before a drill.
 pub(crate) const DRILL_BASELINE_PERIOD: Millis = Millis::from_secs(300);
 
-/// How long the per-second measurements are kept: long enough for the longest drill, the baseline period
-/// before it, and an equally long period after it in which its end is reported.
+/// How long the per-second measurements are kept. This covers the longest drill, the baseline period before
+/// the drill, and an equally long period afterwards in which the drill's result is reported.
 const RETENTION: Millis = LONGEST_DRILL.plus(DRILL_BASELINE_PERIOD.times(2));
 
-/// The maximum number of latency samples of each kind per second, and of local commands that are timed at
-/// once.
+/// The maximum number of latency samples of each kind that are kept per second. It also limits how many of
+/// this replica's submitted commands are timed at once.
 const MAX_SAMPLES: usize = 64;
 
 #[derive(Debug, Default)]

@@ -152,8 +152,8 @@ pub(crate) struct ReplicaTasks {
 
 /// The reason why a replica's tasks stopped.
 pub(crate) enum ExitReason {
-    /// The epoch has ended, according to this replica's journal (`None`) or to an ending sent by a peer
-    /// (`Some`).
+    /// The epoch has ended. The value is `None` if this replica's own journal records the end, and otherwise
+    /// holds the proof of the end that a peer sent.
     Epoch(Option<Bytes>),
     /// A task exited unexpectedly.
     Failed(ReplicaError),
@@ -298,8 +298,8 @@ impl ReplicaTasks {
         }
     }
 
-    /// Determines the exit reason from the control task's result. If it exited because consensus did, uses
-    /// the consensus task's error.
+    /// Determines why the replica's tasks stopped, from the control task's result. If the control task exited
+    /// because the consensus task had exited, uses the consensus task's error.
     async fn exit_reason(&mut self, control: Option<ControlExit>) -> ExitReason {
         match control {
             Some(ControlExit::Epoch) => return ExitReason::Epoch(None),
@@ -325,8 +325,8 @@ impl ReplicaTasks {
         self.links.shutdown().await;
         if tokio::time::timeout(std::time::Duration::from_secs(5), join_task(self.store)).await.is_err() {
             tracing::warn!(
-                target: LOG_TARGET, "the store task did not finish in time; the remaining blocks will be stored after the \
-                     next start"
+                target: LOG_TARGET, "the database writer did not finish before shutdown; the remaining blocks will be \
+                     stored after the next start"
             );
         }
     }
@@ -434,8 +434,9 @@ fn warn_if_interval_too_short(parameters: &Parameters) {
         tracing::warn!(
             target: LOG_TARGET,
             checkpoint_interval,
-            "under steady load this cluster certifies no state, and its journals grow until the load pauses: give its \
-             next epoch a checkpoint_interval of at least {MIN_CHECKPOINT_INTERVAL}"
+            "checkpoint_interval is too short: under steady load no checkpoint is certified, so the \
+                 journals grow until the load pauses; give the next epoch a checkpoint_interval of at least \
+                 {MIN_CHECKPOINT_INTERVAL}"
         );
     }
 }

@@ -53,8 +53,9 @@ pub(crate) struct ReplicaStatusBuilder {
     parameters: Parameters,
     /// The identifier of this replica's key.
     key: KeyId,
-    /// For each peer, how often one process had reconnected after another had connected with the same key, as
-    /// of the last check. An increase means that two processes share the peer's key.
+    /// For each peer, the number of times that one process reconnected after a different process had
+    /// connected with the same key, as of the last check. An increase means that two processes are using the
+    /// peer's key.
     returned_process_counts: BTreeMap<ReplicaIndex, u64>,
     progress: WindowProgress,
     visibility: TelemetryProblemTracker,
@@ -97,7 +98,7 @@ impl ReplicaStatusBuilder {
         differs
     }
 
-    /// Raises the alarm that a quorum certified a different state.
+    /// Raises the alarm that a quorum certified a state that differs from this replica's own.
     pub(crate) fn raise_divergence_alarm(&mut self, detail: String, me: ReplicaIndex, now: UnixMillis) {
         self.snapshot.raise(AlarmKind::Diverged, &me.to_string(), detail, now);
     }
@@ -213,8 +214,8 @@ impl ReplicaStatusBuilder {
             let seen = self.returned_process_counts.entry(link.peer).or_default();
             if link.returned_processes > *seen {
                 *seen = link.returned_processes;
-                let detail = "two processes connect alternately with this peer's key: one is a duplicate, or the \
-                     key was stolen";
+                let detail = "two processes connect alternately with this peer's key: either the peer was started \
+                     twice, or its key was stolen";
                 let by = link.peer.to_string();
                 self.snapshot.raise(AlarmKind::KeyInUse, &by, detail.to_owned(), now);
             }
@@ -258,7 +259,8 @@ impl ReplicaStatusBuilder {
         if let Some(height) = blockers.diverged {
             let detail = format!(
                 "the state that a quorum certified at height {height} differs from this replica's; \
-                 nothing is endorsed until the certified state is installed"
+                     this replica endorses no plans or heads until it has installed the certified state \
+                     from its peers"
             );
             reason(NotReadyReason::Diverged, detail);
         }
@@ -279,7 +281,8 @@ impl ReplicaStatusBuilder {
         }
         if let Some(off) = blockers.clock_off_ms {
             let detail =
-                format!("the clock is {off} ms from the quorum's median: correct this machine's clock");
+                format!("the clock is {off} ms from the median of the quorum's clocks: correct this machine's \
+                     clock");
             reason(NotReadyReason::ClockOff, detail);
         }
         reasons
@@ -422,7 +425,7 @@ fn store_lag(now: UnixMillis, stored: UnixMillis, began: UnixMillis) -> Millis {
 }
 
 fn store_not_ready_reason(store: &StoreStatus) -> Option<(NotReadyReason, String)> {
-    let held = if store.holds_plans { "; no plans are signed until it is caught up" } else { "" };
+    let held = if store.holds_plans { "; no plans are signed until the database has caught up" } else { "" };
     let behind = format!("behind by {} blocks{held}", store.lag_heights);
     match store.state {
         StoreState::Trouble(problem) => {
@@ -462,7 +465,7 @@ mod tests {
             failure: Some("no space".to_owned()),
             ..StoreStatus::default()
         };
-        let held = "; no plans are signed until it is caught up";
+        let held = "; no plans are signed until the database has caught up";
         let cases = [
             (
                 at(StoreState::Absent, 5_000_000, false),

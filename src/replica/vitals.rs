@@ -15,7 +15,8 @@ use quorate_types::{ConductCounter, Millis, ReplicaIndex, UnixMillis, Utc};
 /// baseline plus this margin. Smaller changes are noise on a busy machine.
 const SLOWER_BY_US: i64 = 25_000;
 
-/// How far in advance operators are warned that a limit will be reached. It is longer than a week's holiday.
+/// How far in advance operators are warned that a limit will be reached. It is long enough that an operator
+/// who is away for a week still sees the warning in time.
 const WARNING_LEAD_TIME: Millis = Millis::from_secs(14 * 86_400);
 
 /// The minimum change in clock offset that counts as drift, in microseconds. Pings measure the offset only to
@@ -118,7 +119,8 @@ fn warning_for_trend(
             let limit = i64::try_from(tolerance.times(1_000).as_millis()).ok()? * trend.current()?.signum();
             let at = trend.predict_crossing(limit, MIN_DRIFT_US).filter(|_| limit != 0)?;
             Some(format!(
-                "the clock drifts: it is {} ms off, and reports will stop on {}",
+                "the clock drifts: it is {} ms off, and at this rate the replica will stop sending \
+                     reports on {}",
                 trend.current()? / 1_000,
                 soon(at)?
             ))
@@ -192,7 +194,8 @@ mod tests {
         let expected = [
             "r2 has slowed down: its votes are behind by 120 ms, usually 3 ms",
             "the journal's disk has slowed down: a flush takes 90 ms, usually 2 ms",
-            "the clock drifts: it is 539 ms off, and reports will stop on Sunday, 2027-01-03",
+            "the clock drifts: it is 539 ms off, and at this rate the replica will stop sending \
+                 reports on Sunday, 2027-01-03",
             "the journal's disk will be full on Tuesday, 2027-01-05",
         ];
         assert_eq!(simulate_warnings(true), expected);

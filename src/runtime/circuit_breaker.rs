@@ -1,9 +1,9 @@
 //! A circuit breaker for one network dependency of this process. It decides when a request to the dependency
 //! may be attempted.
 //!
-//! It performs no I/O, reads no clock and generates no random numbers; [`crate::edges`] supplies all three.
-//! The time is passed as a function, because reading the clock costs more than everything else here and is
-//! not needed while the dependency is up. Rules:
+//! It performs no I/O, reads no clock and generates no random numbers; [`crate::dependencies`] supplies all
+//! three. The time is passed as a function, because reading the clock costs more than everything else here
+//! and is not needed while the dependency is up. Rules:
 //!
 //! - **EDGE-1** While the dependency is up, the number of attempts in flight is capped by the limits.
 //! - **EDGE-2** A failure starts a backoff, which doubles with each further failure up to a maximum.

@@ -112,9 +112,9 @@ fn with_suggestion(message: &str) -> String {
     }
 }
 
-/// Returns the known name closest to `wrong`, if `wrong` is likely a typo of it. A name qualifies if it
-/// contains `wrong`, or if the edit distance is within a limit. The limit is a third of the name's length,
-/// but at least 2.
+/// Returns the known name closest to `wrong`, if `wrong` is likely a typo of it. A known name qualifies if it
+/// contains `wrong`, or if its edit distance from `wrong` is small enough. The allowed distance is a third of
+/// the known name's length, but at least 2.
 pub fn closest_name<'a>(wrong: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let allowed = |name: &str| (name.chars().count() / 3).max(2);
     known

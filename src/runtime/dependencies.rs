@@ -40,8 +40,7 @@ struct SharedBreakerInner {
 struct SharedBreakerState {
     breaker: CircuitBreaker,
     last_error: Option<String>,
-    /// The wall-clock time at which the dependency last came up or went down. `next_try` is also wall-clock
-    /// time.
+    /// The wall-clock time at which the dependency last came up or went down.
     since: Option<UnixMillis>,
     next_try: Option<UnixMillis>,
 }

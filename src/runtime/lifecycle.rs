@@ -21,8 +21,8 @@ const LOG_TARGET: &str = "quorate::process::lifecycle";
 /// standard input closes, so none is left running no matter how the parent exits.
 pub const END_WITH_PARENT: &str = "QUORATE_END_WITH_PARENT";
 
-/// The time a process has to shut down after its parent exits. It is longer than every graceful shutdown
-/// timeout, including the longest one, which `quorate dev` uses in a test.
+/// The time that a process has to shut down after its parent exits. It is longer than every graceful shutdown
+/// timeout.
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The exit code after a forced exit, which counts as a failure.

@@ -29,8 +29,8 @@ pub enum SecretFileError {
     },
     /// The file is readable by every user on the machine.
     #[error(
-        "others can read {path}: chmod 600 {path}; or, if the file is mounted into a container, set \
-             the mount's mode to 0440 (`defaultMode` in Kubernetes, `mode` in Compose)",
+        "others can read {path}: run chmod 600 {path}; or, if the file is mounted into a container, \
+             set the mount's mode to 0440 (`defaultMode` in Kubernetes, `mode` in Compose)",
         path = .0.display()
     )]
     Exposed(PathBuf),
@@ -50,7 +50,8 @@ pub fn open_secret(path: &Path) -> Result<File, SecretFileError> {
     Ok(file)
 }
 
-/// Returns whether other users cannot reach a world-readable file.
+/// Returns whether a world-readable file is still inaccessible to other users, because of its directory or
+/// its mount.
 fn is_unreachable_by_others(path: &Path) -> io::Result<bool> {
     let path = path.canonicalize()?;
     for directory in path.ancestors().skip(1) {

@@ -183,8 +183,8 @@ impl<'t> CsvTable<'t> {
             if row.cells.iter().skip(most).any(|cell| !cell.is_empty()) {
                 // TABLE-R1
                 let why = format!(
-                    "{} cells, but the header has {most}: {}; write numbers without commas between \
-                     their digits, and quote text that contains commas",
+                    "the row has {} cells, but the header has {most}: {}; write numbers without commas \
+                         between their digits, and quote text that contains commas",
                     row.cells.len(),
                     self.header.names.join(", ")
                 );
@@ -382,8 +382,8 @@ impl CsvRow<'_> {
                     None => Err(self.refuse(
                         Some(column),
                         format!(
-                            "{text:?} may be {whole} or {fraction}; write {whole} for the integer or \
-                                 {fraction}0 for the fraction"
+                            "{text:?} is ambiguous: it could mean {whole} or {fraction}; write {whole} \
+                                 for the integer or {fraction}0 for the fraction"
                         ),
                     )),
                 }
@@ -403,8 +403,8 @@ impl CsvRow<'_> {
             let digits = self.resolve_number(header.time, &written, number)?;
             if time::is_serial_date(&digits) && self.table.has_serial_dates() {
                 return Err(refuse(format!(
-                    "{written:?} may be a spreadsheet's serial date or a number of seconds; write \
-                     dates, such as 2026-12-01 14:30:00"
+                    "{written:?} is ambiguous: it could be a spreadsheet's serial date or a number of \
+                         seconds; write dates, such as 2026-12-01 14:30:00"
                 )));
             }
             time::parse_unix_timestamp(&digits)
@@ -419,7 +419,8 @@ impl CsvRow<'_> {
                     None => {
                         let (one, other) = (day_first.date, month_first.date);
                         return Err(refuse(format!(
-                            "{written:?} may be {one} or {other}; write the year first (YYYY-MM-DD)"
+                            "{written:?} is ambiguous: it could mean {one} or {other}; write the year \
+                                 first (YYYY-MM-DD)"
                         )));
                     }
                 },

@@ -10,7 +10,8 @@ pub(crate) enum ParsedNumber {
     /// A number with one interpretation, normalized to use a decimal point. `decimal` is the decimal mark
     /// that the text implies, if any.
     Unambiguous { digits: String, decimal: Option<char> },
-    /// A number with three digits after its only separator, which is either a grouped integer or a fraction.
+    /// A number such as `1,990`, with three digits after its only separator. The separator could be either a
+    /// thousands separator or a decimal mark.
     Ambiguous { mark: char, whole: String, fraction: String },
 }
 

@@ -31,8 +31,9 @@ pub struct Committee {
 pub struct EpochOrigin {
     /// The last block height of the previous epoch.
     pub height: Height,
-    /// The offset that is added to the previous epoch's final height and cycle number, so that the numbers of
-    /// lost blocks and plans are not reused. It is zero unless the previous epoch lost its quorum.
+    /// How many block heights and cycle numbers this epoch skips after the previous epoch's final ones, so
+    /// that the numbers of lost blocks and plans are not reused. It is zero unless the previous epoch lost
+    /// its quorum.
     pub leap: u64,
     /// The Merkle root of the chunks of the previous epoch's final state.
     pub root: Digest,
@@ -103,8 +104,8 @@ impl Committee {
         Self { origin: Some(origin), ..self }
     }
 
-    /// Returns the state from which the epoch starts. Returns `None` for the first epoch, and if the origin
-    /// was not set because the caller does not need it.
+    /// Returns the state from which the epoch starts. Returns `None` for the first epoch, and for a committee
+    /// that was built without that state.
     #[must_use]
     pub const fn origin(&self) -> Option<&EpochOrigin> {
         self.origin.as_ref()

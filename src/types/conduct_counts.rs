@@ -46,9 +46,10 @@ pub enum ConductCounter {
     VotesWithheld,
     /// Votes from the peer that arrived in the second half of the timeout.
     VotesLate,
-    /// The total delay of the peer's votes relative to the counting replica's own votes, in milliseconds.
+    /// The total time by which the peer's votes lagged behind the votes of the replica that keeps this
+    /// counter, in milliseconds.
     VoteDelayMs,
-    /// Endorsements in which the peer signed a document that the counting replica did not derive.
+    /// Endorsements in which the peer signed a different document than the one that this replica computed.
     OtherEndorsements,
     /// Messages from the peer with an invalid signature or certificate.
     RefusedSignatures,
@@ -66,7 +67,7 @@ pub enum ConductCounter {
 }
 
 impl ConductCounter {
-    /// The counters for rejected messages that an honest replica never sends.
+    /// The counters of messages that were rejected for a reason that an honest sender never causes.
     pub const UNSOUND: [Self; 5] = [
         Self::RefusedSignatures,
         Self::RefusedProposals,

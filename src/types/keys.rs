@@ -21,13 +21,13 @@ pub struct PublicKey(ed25519_dalek::VerifyingKey);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// The bytes do not encode a point of the curve.
-    #[error("the public key is not a point of the curve")]
+    #[error("the public key is not a valid Ed25519 key: it is not a point of the curve")]
     NotAPoint,
     /// The bytes are a non-canonical encoding of a point.
     #[error("the public key is not in its canonical encoding")]
     NotCanonical,
     /// The point has small order, so signatures under this key can be forged.
-    #[error("the public key has a small order")]
+    #[error("the public key is weak: it has a small order, so its signatures can be forged; generate a new key")]
     Weak,
     /// The key is not 32 bytes long.
     #[error("a key must be 32 bytes long")]

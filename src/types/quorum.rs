@@ -81,8 +81,8 @@ impl CommitteeSize {
         self.faults() + 1
     }
 
-    /// Returns 2f + 1, the smallest number of replicas that must have an honest majority. Their median is
-    /// therefore within the range of honest values.
+    /// Returns 2f + 1, the smallest number of replicas among which the honest ones are always a majority. The
+    /// median of that many replicas' values is therefore within the range of the honest values.
     #[must_use]
     pub const fn honest_majority(self) -> usize {
         2 * self.faults() + 1

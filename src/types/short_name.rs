@@ -9,7 +9,8 @@ use std::fmt;
 /// version.
 const MAX_BYTES: usize = 64;
 
-/// The name of a choice or of a policy. It is padded with zero bytes, so names sort like strings.
+/// A short name for a policy, or for an option that a plan can select. It is padded with zero bytes, so names
+/// sort like strings.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(
     feature = "schema",

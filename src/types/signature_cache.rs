@@ -7,8 +7,8 @@
 
 use std::{cell::RefCell, collections::BTreeMap};
 
-/// The number of entries at which the cache is cleared. A statement reaches all replicas within far fewer
-/// signatures.
+/// The number of entries at which the signature cache is cleared. It is far more than the number of
+/// signatures that are made while one signed statement reaches all simulated replicas.
 const MAX_CACHE_ENTRIES: usize = 1 << 14;
 
 /// A map from (signature, key) to the signed bytes and the verification result. The signature comes first

@@ -25,8 +25,8 @@ pub enum StatementKind {
     Tick = 5,
     /// A checkpoint: the state after a committed block.
     Checkpoint = 6,
-    /// A replica's endorsement of a document digest for one subject. Two conflicting endorsements prove
-    /// equivocation without the documents.
+    /// A replica's signature on the digest of one document, such as a plan or a head. Two endorsements of
+    /// different digests for the same document prove equivocation, even without the documents.
     Endorsement = 7,
     /// PBFT prepare: the replica has received the block that the primary proposed for a height.
     Prepare = 8,

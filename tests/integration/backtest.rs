@@ -103,17 +103,19 @@ fn a_service_scales_up_immediately_and_scales_down_after_a_quiet_period() {
 #[test]
 fn a_failing_plant_stops_the_backtest_with_its_last_state_and_the_reason() {
     let rows = [
-        ("sys.exit(3)", "the plant exited before it wrote line 4 (exit status: 3)"),
-        ("print(\"hello\", flush=True)", "the plant's line 4, column 1: expected value"),
+        ("sys.exit(3)", "the plant (the --plant command) exited before it wrote line 4 (exit status: 3)"),
+        ("print(\"hello\", flush=True)", "line 4 of the plant program's output, column 1: expected value"),
         (
             "print(json.dumps({\"v\": 1, \"now_ms\": now_ms, \"samples\": [], \"level\": 3}), flush=True)",
-            "the plant's line 4, column 56: unknown field `level`, expected one of `v`, `now_ms`",
+            "line 4 of the plant program's output, column 56: unknown field `level`, expected one of \
+                 `v`, `now_ms`",
         ),
         (
             "print(json.dumps({\"v\": 1, \"now_ms\": now_ms + 1, \"samples\": []}), flush=True)",
-            "the plant's line 4, field now_ms: 1800000004001 is not the order's time, 1800000004000",
+            "line 4 of the plant program's output, field now_ms: 1800000004001 is not the order's \
+                 time, 1800000004000",
         ),
-        ("print(\"[\" * (5 << 20), flush=True)", "the plant's line 4 is longer than 4194304 bytes"),
+        ("print(\"[\" * (5 << 20), flush=True)", "output line 4 of the plant (the --plant command) is longer than 4194304 bytes"),
     ];
     for (fourth, expected) in rows {
         let output = backtest(DRAIN_POLICY, &scripted_plant(fourth), &["--time-out", "10m"]);
@@ -185,7 +187,7 @@ for number, line in enumerate(sys.stdin, 1):
     let idle = lines.last().expect("the backtest prints a summary")["without_a_plan"].as_array().cloned();
     let idle = idle.expect("no policy planned");
     let why = |name: &str| idle.iter().find(|line| line["policy"] == name).map(|line| line["why"].clone());
-    assert_eq!(why("mistyped"), Some("quiet: it has not read a value yet".into()));
+    assert_eq!(why("mistyped"), Some("quiet: the policy has not read a value yet".into()));
     assert_eq!(why("rare"), Some("quiet: no symptom".into()));
 }
 

@@ -106,7 +106,7 @@ fn a_double_voter_is_quarantined_its_case_verifies_offline_and_the_owners_lift_i
         reported["fact"]["response"] == "quarantine" && reported["fact"]["in_force"] == true
     });
     let is_reported = |accounts: &Vec<String>| {
-        accounts.iter().any(|it| it.starts_with("response to r3 started: quarantine, because of double_vote"))
+        accounts.iter().any(|it| it.starts_with("response to misbehaviour of r3 started: quarantine, because of double_vote"))
     };
     let accounts =
         cluster.eventually("the case in Postgres", || stored_case(&cluster, 3).filter(is_reported));

@@ -457,7 +457,7 @@ fn every_plan_is_replayed_and_explained_from_its_bundle_in_an_empty_directory() 
         "confirmed by a quorum",
         "reported   r0 r1 r2 r3",
         "policy extract-backlog: fired: airflow/extract_pool from 3 slots to 6 slots",
-        "found      threshold 37 against 20, since ",
+        "found      threshold 37, compared with 20, since ",
         "quiet: no symptom",
         "limits     2 to 12 slots, changing by at most 3 per plan",
         "checker    breaks no invariant",

@@ -34,7 +34,7 @@ use sqlx::{Connection as _, PgConnection};
 /// A backlog that exceeds the example policy's threshold of 20.
 const BACKLOG: i64 = 30;
 
-/// The files of one epoch change: the draft, the previous root and the next root.
+/// The files of one epoch change: the draft of the next root, the previous root and the signed next root.
 struct EpochChangeFiles {
     draft: PathBuf,
     before: PathBuf,
@@ -72,7 +72,8 @@ impl EpochChangeFiles {
         )
     }
 
-    /// Has three owners check the fingerprint and sign the root, and one of them submit it.
+    /// Runs the commands with which three owners check the next root's fingerprint and sign that root, and
+    /// one of them submits it.
     fn sign_and_submit(&self, cluster: &ManualCluster) {
         let output = self.run_as_party(cluster, 0, "cluster propose next.toml");
         let fingerprint = output

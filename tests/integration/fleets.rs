@@ -37,8 +37,8 @@ fn dag_name(number: usize) -> String {
     format!("warehouse_nightly_export_{number:05}")
 }
 
-/// Starts a mock Airflow with these DAGs, and returns the arguments to discover them. The mock returns
-/// shorter pages than requested.
+/// Starts a mock Airflow with these DAGs, and returns the command-line arguments for discovering them. The
+/// mock's paginated API returns fewer items per page than requested.
 async fn start_mock_airflow(dags: Range<usize>) -> String {
     let page = move |Query(asked): QueryParameters| async move {
         let one = |number| json!({"dag_id": dag_name(number), "is_paused": false, "is_stale": false, "has_import_errors": false});
@@ -125,7 +125,7 @@ async fn discovery_reads_all_pages_and_writes_nothing_after_a_suspicious_respons
         ("dagster --write --url URL/empty", 4, "add --force"),
         ("dagster --write --force --url URL/empty", 0, "- dagster/pool/db"),
         ("dagster --only db* --url URL", 2, "full target names"),
-        ("airflow --write --url URL", 1, "the list changed while it was read"),
+        ("airflow --write --url URL", 1, "the engine's list of resources changed while it was read"),
     ];
     for (arguments, code, words) in rows {
         assert!(discover(home.path(), &arguments.replace("URL", &url), code, words).starts_with(EXAMPLE));
@@ -167,7 +167,7 @@ async fn a_short_policy_file_serves_a_fleet_from_creation_into_the_next_epoch() 
     fs::write(home.join("policy.toml"), EXAMPLE).expect("the test has write access");
     let agent = Digest::from_bytes(SecretKey::from_seed(&[7; 32]).public().to_bytes());
     let arguments = format!("{} --agent {agent} --write", start_mock_airflow(0..count).await);
-    let text = discover(home, &arguments, 0, &format!("instances: {count}, in shadow: {count}"));
+    let text = discover(home, &arguments, 0, &format!("instances: {count}, in shadow mode: {count}"));
     let text = text.replace(", mode = \"shadow\"", "");
     fs::write(home.join("policy.toml"), &text).expect("the test has write access");
     let window = count.div_ceil(1000);
@@ -182,9 +182,9 @@ async fn a_short_policy_file_serves_a_fleet_from_creation_into_the_next_epoch() 
 
     // Replace half of the DAGs in one request, which exceeds the size limit for all other documents.
     let arguments = format!("{} --write", start_mock_airflow(half..half + count).await);
-    discover(home, &arguments, 0, &format!("{half} to add in shadow, {half} to remove"));
+    discover(home, &arguments, 0, &format!("{half} to add in shadow mode, {half} to remove"));
     let diff = run("policy diff policy.toml --root root.json");
-    assert_contains(&diff, &format!("in shadow: {half}; {half} new"));
+    assert_contains(&diff, &format!("in shadow mode: {half}; {half} new"));
     for (operator, words) in ["2 more owners", "1 more owner", "in force"].into_iter().enumerate() {
         let key = layout.operator_key(operator);
         assert_contains(

@@ -106,8 +106,8 @@ fn wait_for_commit_above(cluster: &DevTestCluster, index: usize, above: u64) -> 
     watch.elapsed()
 }
 
-/// Stops all replicas and asserts that their signed statements do not conflict. Returns the statements and
-/// the database contents.
+/// Stops all replicas and asserts that their signed statements do not conflict. Returns those statements and
+/// the contents of each replica's database.
 fn assert_no_equivocation(cluster: &mut DevTestCluster, wire: &Path) -> (Statements, Vec<DatabaseContents>) {
     cluster.stop_replicas();
     let committee = journal::member(&cluster.replica_file(0)).root.committee().clone();
@@ -241,8 +241,8 @@ fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
 struct DiskFault {
     syscall: &'static str,
     error: &'static str,
-    /// The number of the first system call that fails. Calls on the journal's files are counted separately
-    /// for each thread.
+    /// Which system call on the journal's files is the first to fail, as a position in the sequence of such
+    /// calls. Each thread's calls are counted separately.
     from: usize,
     /// Substrings that the replica must print before it exits.
     expected_output: &'static [&'static str],

@@ -307,7 +307,7 @@ fn a_replayed_resume_lifts_no_later_stop() {
     let late = http::post(cluster.http_address(0), "/v1/operator-requests", &withheld.sign(&key).to_json());
     let (status, answer) = late.expect("the request gets a response");
     assert_eq!(status, 409);
-    assert!(String::from_utf8_lossy(&answer).contains("after the stops that this resume request lists"));
+    assert!(String::from_utf8_lossy(&answer).contains("after the stops that this resume request would lift"));
     let older = OperatorRequest { counter: counter - 1, ..resume };
     let replayed = http::post(cluster.http_address(1), "/v1/operator-requests", &older.sign(&key).to_json());
     let (status, answer) = replayed.expect("the request gets a response");

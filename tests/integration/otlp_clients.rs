@@ -29,7 +29,8 @@ use tokio::{
     sync::watch,
 };
 
-/// A time before all recorded samples, so that no stream is older than the monitor.
+/// The monitor's start time. It is before all recorded samples, so that no metric stream starts before the
+/// monitor does.
 const STARTED_AT: UnixMillis = UnixMillis::new(1_794_900_000_000);
 /// A time after all recorded samples, including those that `just exporters` re-records. The only later sample
 /// is one whose timestamp is ten years ahead.
@@ -41,8 +42,8 @@ const UNBOUNDED_WINDOW: Millis = Millis::new(u64::MAX);
 /// The number of refused points for each reason.
 type RefusedPoints = &'static [(RefusalReason, u64)];
 
-/// The requests whose response or point count differs from what the recording suggests. Each entry has the
-/// case, the status and the refused points.
+/// The recorded requests whose response or point count differs from the expectation stored with them. Each
+/// entry has the test case's name, the HTTP status and the refused points.
 const DEVIATIONS: &[(&str, u16, RefusedPoints)] = &[
     // These get the suggested status, but some points are refused. The partial success gives the reason.
     ("handmade-point-without-value", 200, &[(RefusalReason::NoValue, 1)]),

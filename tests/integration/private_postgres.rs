@@ -135,7 +135,8 @@ async fn names_that_would_need_quoting_are_refused() {
     server.stop().await.expect("it stops");
 }
 
-/// Runs a server until it is killed. This is not a real test: the next two tests run it as a child process.
+/// Runs a Postgres server until this process is killed. This is not a real test: other tests run it as a
+/// child process and kill it.
 #[tokio::test]
 #[ignore = "helper process that runs until it is killed"]
 async fn holds_a_server_until_it_is_killed() {

@@ -14,8 +14,8 @@ use quorate_config::{GenesisDefaults, PolicyFile};
 use quorate_documents::{genesis::Genesis, rules::Rules};
 use quorate_types::{Millis, TargetId};
 
-/// The length of the arrival trace in the test with four replicas: its first five minutes, which have a burst
-/// after an idle period.
+/// How much of the job arrival trace the test with four replicas replays, in milliseconds. The first five
+/// minutes include a burst after an idle period.
 const SHORT_MS: u64 = 5 * 60 * 1000;
 
 const BURSTS: &[u8] = include_bytes!("../../examples/traces/bursts.csv");

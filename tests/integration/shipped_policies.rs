@@ -28,7 +28,8 @@ use quorate_documents::{
     reading::IndicatorReading,
 };
 
-/// The first sample of a counter only sets a baseline, so these windows may be undecided.
+/// The number of windows at the start of a scenario in which a policy is allowed to be undecided, because the
+/// first sample of a counter only sets a baseline.
 const WARM_UP_WINDOWS: usize = 2;
 /// How many windows at the end of a scenario must be free of findings.
 const CLEAR_WINDOWS: usize = 3;

@@ -36,9 +36,8 @@ const REPLICA_UNDER_TEST: usize = 3;
 /// is a few seconds of windows.
 const LAG_MAX: u64 = 20;
 
-/// The cluster's clock speed-up, at which it produces blocks at a quarter of the rate of other tests. The
-/// speed-up does not apply to the database, which on a busy machine could never catch up with the higher
-/// rate.
+/// The factor by which the test cluster's clock is sped up. It is a quarter of the factor in other tests,
+/// because the database is not sped up and could not catch up with a higher block rate on a busy machine.
 const SPEED: &str = "5";
 
 /// A backlog that breaks the example policy's threshold of 20.

@@ -30,7 +30,8 @@ const REPLACEMENTS: &[(&str, &str)] = &[
     ("whoever", "the name of the subject"),
 ];
 
-/// The names that cannot change, because programs and scripts written for a release use them.
+/// The identifiers that contain a rejected word but cannot be renamed, because programs and scripts written
+/// for a release use them.
 const RELEASED_NAMES: &[&str] = &[
     "Door",
     "Entrance",
@@ -104,7 +105,8 @@ fn check_file(path: &str, text: &str) -> Vec<TidyViolation> {
     violations
 }
 
-/// Removes the released names from code, and from literals without a space, which are keys or labels.
+/// Removes the identifiers that are exempt from the wording check (`RELEASED_NAMES`) from code, and from
+/// string literals without a space, which are keys or labels.
 fn without_allowed_names(span: &SourceSpan<'_>) -> String {
     match span {
         SourceSpan::Code(code) => without_released_names(code),
@@ -113,7 +115,8 @@ fn without_allowed_names(span: &SourceSpan<'_>) -> String {
     }
 }
 
-/// Removes the released names from the code spans, format placeholders and compound names in prose.
+/// Removes the identifiers that are exempt from the wording check (`RELEASED_NAMES`) from the code spans,
+/// format placeholders and compound names in prose.
 fn without_released_code(prose: &str) -> String {
     let pieces = prose.split_inclusive(['`', '{', '}', '\n']).scan(false, |in_code, piece| {
         let kept = keep_names(piece, |name| {

@@ -74,8 +74,8 @@ pub(crate) fn check_import_cycles(files: &[(String, String)]) -> Vec<TidyViolati
     needs.iter().map(reported).collect()
 }
 
-/// Returns the module that defines an item. The item is the one that the module `place` refers to by `path`.
-/// For an item from another crate or from `place` itself, returns `place` or `None`.
+/// Returns the module that defines the item that the module `place` refers to as `path`. If the item is
+/// defined in another crate or in `place` itself, the result is `place` or `None`.
 fn defining_module(named: &PathsByModule, place: &str, path: &[String]) -> Option<String> {
     let (mut home, mut rest) = (place.to_owned(), path);
     while let Some((first, after)) = rest.split_first() {

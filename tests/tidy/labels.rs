@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::rules::TidyViolation;
 
-/// Returns all label violations. `files` holds the path and text of each file.
+/// Returns all violations of the checks on rule labels such as `HS-P5`, which must be defined once and cited
+/// where they are enforced. `files` holds the path and text of each file.
 pub(crate) fn check_labels(files: &[(String, String)]) -> Vec<TidyViolation> {
     let mut breaches = Vec::new();
     let mut breach =

@@ -83,8 +83,8 @@ fn additional_migrations_are_backward_compatible() {
     }
 }
 
-/// Checks that the tests listed in the fault table exist. Each is written as `file::test`: its file or
-/// directory, and the function name.
+/// Checks that the tests named in the documentation's table of faults exist. Each is written as `file::test`:
+/// its file or directory, and the function name.
 #[test]
 fn every_test_in_the_fault_table_exists() {
     let files = project_files();

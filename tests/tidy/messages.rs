@@ -11,7 +11,7 @@ use super::{
     source::{SourceSpan, split_source, without_tests},
 };
 
-/// The path of the committed list. `just references` regenerates it.
+/// The path of the checked-in list of all user-facing messages. `just references` regenerates it.
 const FILE: &str = "tests/data/messages.txt";
 
 /// The code that precedes string literals that only developers see.

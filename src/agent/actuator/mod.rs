@@ -69,10 +69,10 @@ pub trait Actuator: Send + Sync {
 /// A target's state, taken from a list of all targets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListedState {
-    /// The target's state, or `None` if the list changed while it was being read and may have skipped the
-    /// target.
+    /// The target's state. It is `None` if the engine's list of targets changed between two pages, so that
+    /// this target may have been skipped.
     pub state: Option<DesiredState>,
-    /// The time when reading the list started.
+    /// The time at which the agent started to read the engine's list of targets.
     pub at: UnixMillis,
 }
 
@@ -159,7 +159,7 @@ pub enum ActuatorError {
     /// The change would affect more tasks than the plan allows.
     #[error(
         "cannot {doing}: {found} tasks exceed the plan's limit of {most}; next: retry them manually, \
-         or raise `most`"
+             or raise `most` for this target in the policy file"
     )]
     TooMany {
         /// The operation that was refused.
@@ -234,13 +234,13 @@ fn redacted_excerpt<'a>(text: String, secrets: impl IntoIterator<Item = &'a Secr
     if excerpt.is_empty() { "nothing".to_owned() } else { excerpt }
 }
 
-/// Returns the suggested next step for an HTTP error status.
+/// Returns a troubleshooting hint for the operator, given an engine's HTTP error status.
 const fn next_step_for_status(status: StatusCode) -> &'static str {
     match status {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
             "next: check the user, the password or token, and the user's permissions"
         }
-        StatusCode::NOT_FOUND => "next: check the name and the address",
+        StatusCode::NOT_FOUND => "next: check the name of the resource and the engine's URL",
         StatusCode::TOO_MANY_REQUESTS
         | StatusCode::BAD_GATEWAY
         | StatusCode::SERVICE_UNAVAILABLE

@@ -10,11 +10,12 @@ use quorate_runtime::{
     text_file,
 };
 
-/// The maximum size of a secret. Tokens with many claims are about 4 KiB, so a larger file is the wrong file.
+/// The maximum size of a secret. Even large JWTs are only about 4 KiB, so a file above this limit is assumed
+/// to be the wrong file.
 const MAX_SECRET_BYTES: u64 = 16 * 1024;
 
-/// The minimum length at which a component of a secret URL is redacted on its own, because it may be a
-/// credential by itself.
+/// The minimum length of a component of a secret URL that is also redacted where it appears without the rest
+/// of the URL. A component of this length may itself be a credential.
 const MIN_REDACTED_PART_LENGTH: usize = 8;
 
 /// The text that replaces a redacted secret.

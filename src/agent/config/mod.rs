@@ -1,8 +1,9 @@
 //! The config file of a fleet agent (an agent with many targets). It lists the replicas, the engines, and the
 //! targets of each engine.
 //!
-//! Parsing it does not open the files that it refers to; [`FileTargets::open`] does that. Invariant: every
-//! placeholder has a value for every target that its table matches.
+//! Parsing it does not open the files that it refers to; [`FileTargets::open`] does that. Invariant: if an
+//! `[[engine.target]]` table uses a placeholder such as `{target.NAME}`, each target name pattern in that
+//! table defines `NAME`.
 
 mod pattern;
 mod targets;
@@ -69,7 +70,8 @@ pub struct AgentFile {
     /// The OTLP endpoint that traces are exported to.
     pub otlp_traces: Option<String>,
     name: String,
-    /// The owners whose targets the agent serves. If unset, the owners are pinned at the first start.
+    /// The owners whose targets the agent serves. If unset, the agent saves the owners of the targets that it
+    /// serves at its first start, and later serves only those owners.
     owners: Option<BTreeSet<String>>,
     engines: Vec<EngineTable>,
 }
@@ -144,7 +146,7 @@ impl AgentFile {
         let mut engines: Vec<EngineTable> = Vec::new();
         for engine in file.engine {
             if engines.iter().any(|earlier| earlier.name == *engine.name.get_ref()) {
-                return Err(checking.source.error(engine.name.span(), "another engine has this name"));
+                return Err(checking.source.error(engine.name.span(), "another engine has this name; give each [[engine]] a unique `name`"));
             }
             engines.push(checking.validate_engine(engine)?);
         }
@@ -169,7 +171,8 @@ impl AgentFile {
 }
 
 impl TargetSelector {
-    /// Returns the index of the pattern that matches a target, and the values of that pattern's placeholders.
+    /// Returns the index of the name pattern that matches `target`, and the text that each `{NAME}`
+    /// placeholder of that pattern captured.
     fn match_target(&self, target: &TargetId, labels: &NameCaptures) -> Option<(usize, NameCaptures)> {
         let found = self
             .ids
@@ -181,8 +184,9 @@ impl TargetSelector {
         })
     }
 
-    /// Validates the `{target.NAME}` placeholders that an actuator uses. An actuator that cannot distinguish
-    /// its targets would apply all of their plans to the same resource.
+    /// Checks that each target name pattern defines every `{target.NAME}` placeholder in `parts`. Also checks
+    /// that an actuator for several targets uses some target placeholder, because it would otherwise apply
+    /// all of their plans to the same resource.
     fn check_placeholders(&self, parts: &[&str], uses_name: bool) -> Result<(), String> {
         for (id, part) in self.ids.iter().flat_map(|id| parts.iter().map(move |part| (id, part))) {
             if !id.has_placeholder(part) {
@@ -195,8 +199,9 @@ impl TargetSelector {
         if is_one || uses_name || !parts.is_empty() {
             return Ok(());
         }
-        Err("these targets would all change the same resource: use {target}, or {target.NAME} for a {NAME} \
-             in `id`"
+        Err("these targets would all change the same resource: make the resource depend on the target, \
+             with {target} (the full target name) or {target.NAME} (the part of the name that {NAME} \
+             matches in `id`)"
             .to_owned())
     }
 }

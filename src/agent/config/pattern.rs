@@ -81,8 +81,9 @@ impl TargetPattern {
         match_segments(&self.segments, target.as_str())
     }
 
-    /// Returns the parts captured from the target's name like [`Self::captures`], but a target label
-    /// overrides the part with the same name. A label that contains `/` can match several path segments.
+    /// Returns the text that each `{NAME}` placeholder captures from the target's name, like
+    /// [`Self::captures`]. If the target has a label called `NAME`, the label's value is used for that
+    /// placeholder. A label value that contains `/` can match several path segments.
     pub(super) fn captures_with_labels(
         &self,
         target: &TargetId,
@@ -118,8 +119,8 @@ fn is_placeholder_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte))
 }
 
-/// Matches `name` against the segments and returns the captured parts. Names are ASCII, so they can be split
-/// at any byte.
+/// Matches the target name `name` against a pattern's segments, and returns the text that each placeholder
+/// captures. Target names are ASCII, so they can be split at any byte.
 fn match_segments(pieces: &[PatternSegment], name: &str) -> Option<NameCaptures> {
     let Some((first, others)) = pieces.split_first() else { return name.is_empty().then(NameCaptures::new) };
     match first {

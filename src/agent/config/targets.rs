@@ -39,7 +39,7 @@ pub struct FileTargets {
 #[derive(Debug)]
 struct EngineTargetTable {
     selector: TargetSelector,
-    /// The indexes of the patterns that have matched at least one target.
+    /// The indexes of this table's target name patterns that have matched at least one target.
     matched: BTreeSet<usize>,
     engine: EngineLimiter,
     prototype: ActuatorPrototype,
@@ -187,7 +187,8 @@ impl ActuatorPrototype {
                 let is_odd = |value: &String| !target.as_str().contains(value) || value.contains('/');
                 if placeholder_names(program).filter_map(|key| parts.get(key)).any(is_odd) {
                     return Err(
-                        "a label cannot be part of a program's path; pass it as an argument".to_owned()
+                        "a target's label cannot be part of a program's path; pass the label as an \
+                             argument to the program".to_owned()
                     );
                 }
                 Ok(AnyActuator::Exec(ExecActuator::new(

@@ -24,7 +24,8 @@ use quorate_types::{Digest, TargetId};
 pub(super) struct WorkerAssignment<T> {
     common: Arc<AgentContext>,
     targets: T,
-    /// The owners whose targets may be served, or `None` until they are pinned.
+    /// The owners whose targets the agent is allowed to serve. It is `None` if no owners are configured and
+    /// the agent has not yet saved those of its first targets.
     owners: Option<Arc<BTreeSet<String>>>,
     served: BTreeSet<TargetId>,
     /// The reason why each selected target has no worker, stored so that it is logged only once.
@@ -33,8 +34,7 @@ pub(super) struct WorkerAssignment<T> {
     counts: Option<(usize, usize)>,
 }
 
-/// A target without a worker task, and its roster entry (its owner, agent keys and labels) if the replicas
-/// serve such entries.
+/// A target that has no worker task yet, with its owner, agent keys and labels if the replicas provide them.
 type WorkerCandidate = (TargetId, Option<RosterEntry>);
 
 impl<T: TargetProvider> WorkerAssignment<T> {
@@ -47,7 +47,8 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         Ok(Self { common, targets, owners: owners.map(Arc::new), served, refused, counts: None })
     }
 
-    /// Returns the workers to start. `ended` lists the targets whose workers have exited.
+    /// Returns the worker tasks to start, one for each newly served target. `ended` lists the targets whose
+    /// worker tasks have exited.
     pub(super) fn update(&mut self, ended: Vec<TargetId>) -> Result<NewWorkers<T::Actuator>, AgentError> {
         let common = Arc::clone(&self.common);
         for target in ended {
@@ -92,8 +93,8 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         Ok((workers, events))
     }
 
-    /// Returns the targets that the agent's settings select and that have no worker task, once their shard's
-    /// roster (its targets' owners and agent keys) is known.
+    /// Returns the targets that the agent's settings select and that have no worker task. A target is omitted
+    /// until the agent has fetched the owners and agent keys for its shard.
     fn candidates(&self, view: &AgentView) -> Vec<WorkerCandidate> {
         let unserved = view.target_shards.keys().filter(|target| !self.served.contains(*target));
         let candidate = |target: &TargetId| {
@@ -109,8 +110,8 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         unserved.filter_map(candidate).collect()
     }
 
-    /// Saves the owners of the selected targets that list the agent's key, if there are any. From then on,
-    /// the agent serves only targets of those owners.
+    /// Saves the owners of those `candidates` that list this agent's key, if any do. From then on, the agent
+    /// serves only targets of those owners.
     fn pin_owners(&mut self, candidates: &[WorkerCandidate]) -> Result<Option<TargetEvent>, AgentError> {
         let (key, view) = (self.common.key.public().id(), self.common.view.borrow());
         // Include targets that were served before rosters were available. They already have workers.

@@ -16,8 +16,8 @@ use quorate_types::{Digest, Envelope, MAX_ENVELOPE_BYTES, Shard, TargetId};
 /// The result of fetching a shard's roster, which lists its targets with their owners and agent keys.
 #[derive(Debug)]
 pub(crate) enum FetchedRoster {
-    /// A roster (a shard's targets with their owners and agent keys) that matches the digest in the shard's
-    /// head, or that f + 1 replicas served.
+    /// The list of a shard's targets with their owners and agent keys. It either matches the digest in the
+    /// shard's head, or f + 1 replicas served the same list.
     Confirmed(Roster),
     /// At least f + 1 replicas run a release that does not serve rosters (the owners and agent keys of
     /// targets).
@@ -55,12 +55,12 @@ impl AgentReplicaClient {
         }
     }
 
-    /// Sends a report of observed target states to all replicas. Returns one set from each of f + 1 replicas:
-    /// the targets whose reported state is new to that replica. Returns `None` if fewer replicas accepted the
-    /// report.
+    /// Sends a report of observed target states to all replicas. Each replica responds with the set of
+    /// targets whose reported state it does not have yet. Returns the sets of f + 1 replicas, or `None` if
+    /// fewer replicas accepted the report.
     ///
-    /// The sets are not merged. A replica submits a report to consensus only if every entry is new, so one
-    /// false entry from a faulty replica would block a report built from the union.
+    /// The sets are not merged. A replica submits a report to consensus only if every entry is new to it, so
+    /// one false entry from a faulty replica would block a report built from the union of the sets.
     pub(crate) async fn send_state_report(&self, report: &Envelope) -> Option<Vec<BTreeSet<TargetId>>> {
         let (mut asked, body) = (JoinSet::<ReplicaRequestResult>::new(), Bytes::from(report.to_json()));
         for (address, attempt) in start_attempts(&self.background_peers) {

@@ -77,7 +77,7 @@ async fn a_plan_is_verified_applied_read_back_and_confirmed_by_a_receipt() {
     assert_eq!(receipt_kept.map(|kept| kept.receipt().clone()), Ok(receipt));
 }
 
-/// A target that records how many events had been emitted each time it is set.
+/// A mock target that, whenever its state is set, records how many events the agent has emitted so far.
 struct EventCountingTarget {
     target: ScriptedTarget,
     events: mpsc::WeakSender<AgentEvent>,

@@ -6,13 +6,15 @@ use quorate_documents::{certified::Certified, plan::Plan};
 use quorate_execute::agent::IdleReason;
 use quorate_types::{Digest, Envelope};
 
-/// The conditions that were last emitted, stored so that only changes produce events.
+/// The worker's most recently reported conditions, such as its reason for being idle. They are stored so that
+/// an event is emitted only when a condition changes.
 #[derive(Debug, Default)]
 pub(super) struct LastEmittedEvents {
     pub(super) idle: Option<IdleReason>,
     pub(super) receipt_delayed: bool,
     pub(super) error: Option<String>,
-    /// The digest of the last plan that the actuator accepted. It shows whether a notification was sent.
+    /// The digest of the last plan that the actuator accepted. For a notification plan, this is the only
+    /// record that the notification was sent.
     pub(super) notice: Option<Digest>,
 }
 

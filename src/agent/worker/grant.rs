@@ -10,14 +10,15 @@ use quorate_types::Digest;
 /// The basis on which a worker is authorized to serve its target.
 #[derive(Clone, Debug)]
 pub(crate) enum Grant {
-    /// The agent's operator specified the target explicitly. The agent pins the target's owner when the
-    /// replicas first report it.
+    /// The agent's operator specified the target explicitly. The agent saves the first owner that the
+    /// replicas report for the target, and accepts only that owner from then on.
     OneTarget { owners: Option<BTreeSet<String>> },
     /// A pattern in the config file matches the target's name, and the replicas are too old to report target
     /// owners and agent keys.
     ByName,
-    /// A pattern in the config file matches the target, and the shard's roster (its targets' owners and agent
-    /// keys) authorizes the agent. `labels` is the digest of the labels that the actuator was created with.
+    /// A pattern in the config file matches the target, and the owner and agent keys that the replicas list
+    /// for the target authorize this agent. `labels` is the digest of the target labels that the actuator was
+    /// created with.
     ByRoster { owners: Arc<BTreeSet<String>>, labels: Digest },
 }
 

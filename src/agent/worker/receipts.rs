@@ -8,8 +8,8 @@ use tokio::time::Instant;
 use super::TargetWorker;
 use crate::{actuator::Actuator, context::MIN_POLL_INTERVAL, error::AgentError, event::AgentEvent};
 
-/// The maximum backoff between attempts to send a receipt. If the replicas reject the agent's key for 1,000
-/// targets, the retries cost each replica 100 requests per second.
+/// The maximum backoff between attempts to send a receipt. It limits the retry load: an agent with 1,000
+/// targets whose receipts are all rejected sends each replica 100 requests per second.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
 /// An exponential backoff that doubles with each failure.

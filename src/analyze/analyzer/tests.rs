@@ -94,7 +94,8 @@ fn interval_reading(low: i64, median: i64, high: i64) -> IndicatorReading {
     IndicatorReading::Fresh(interval(low, median, high))
 }
 
-/// Returns a held reading, which repeats the value of an earlier window.
+/// Returns a reading that repeats `value` from the earlier window `window`, as happens when a series has no
+/// new samples.
 fn held_reading(value: i64, window: u64) -> IndicatorReading {
     IndicatorReading::Held {
         value: interval(value, value, value),

@@ -294,8 +294,8 @@ fn a_smoothed_rate_drops_to_zero_after_a_long_time_without_arrivals() {
     );
 }
 
-/// The learned state stays valid when a setting such as `keep` changes, but not when the model reads
-/// different series.
+/// The capacity model keeps its learned state when a setting such as `keep` changes, but discards it when the
+/// model reads different series.
 #[test]
 fn learned_state_survives_a_change_of_settings_but_not_of_series() {
     let genesis = |rules, model| Genesis {
@@ -376,8 +376,8 @@ fn one_long_job_needs_few_slots_and_its_duration_is_remembered_over_a_quiet_nigh
     assert!((3..=4).contains(&least), "{least}");
 }
 
-/// A long silence before the first arrival rate may be an outage, so that rate must not remove slots
-/// (ANA-C10).
+/// If job arrivals had no samples for a long time before the first arrival rate was measured, the cause may
+/// be an outage. That rate must therefore not reduce the number of slots (ANA-C10).
 #[test]
 fn a_first_rate_over_a_long_silence_removes_no_slots() {
     let highest = |window| {

@@ -86,8 +86,8 @@ fn agreed_time(index: u64) -> UnixMillis {
     WindowIndex::new(index).close(WINDOW).plus(Millis::from_secs(3))
 }
 
-/// Runs the detector on windows from index 100 on. Returns the symptom, its start window and the shortfall
-/// for each window.
+/// Runs the detector on windows from index 100 on. For each window with a finding, returns the symptom, the
+/// window in which it started, and the amount by which the flows and the backlog fail to balance.
 fn run_detector(windows: &[MergedWindowSeries]) -> Vec<Option<(Symptom, u64, Interval)>> {
     let mut detector = detector();
     let steps = (100..).zip(windows);
@@ -182,9 +182,10 @@ fn the_detector_stores_only_the_windows_of_its_period() {
 }
 
 proptest! {
-    /// Checks the interval arithmetic against values sampled from the intervals. With a threshold finding,
-    /// every combination of values must exceed the tolerance. With a disputed finding, at least one must.
-    /// With no finding, none may.
+    /// Checks the detector's interval arithmetic against concrete values sampled from the intervals. For a
+    /// `Threshold` finding, every combination of values must be out of balance by more than the tolerance.
+    /// For a `Disputed` finding, at least one must be. If there is no finding, all combinations must be
+    /// within the tolerance.
     #[test]
     fn an_imbalance_is_certain_if_all_values_in_the_intervals_show_it_and_disputed_if_some_do(
         windows in proptest::collection::vec(((-20_i64..20, 0_i64..4), (-20_i64..20, 0_i64..4), (-20_i64..20, 0_i64..4)), 2..6),

@@ -25,7 +25,8 @@ use super::{
 use quorate_types::{Millis, Quantity, UnixMillis};
 
 const MINUTE: u64 = 60_000;
-/// The window pairs: the burn rate factor, and the lengths of the long and the short window in milliseconds.
+/// The burn rate alert conditions. Each is a burn rate threshold, followed by the lengths in milliseconds of
+/// a long and a short window that must both exceed it.
 const WINDOW_PAIRS: [(f64, u64, u64); 3] =
     [(14.4, 60 * MINUTE, 5 * MINUTE), (6.0, 360 * MINUTE, 30 * MINUTE), (1.0, 4320 * MINUTE, 360 * MINUTE)];
 /// The number of time buckets (slots) into which each sliding window is divided.
@@ -47,7 +48,7 @@ pub struct BurnRate {
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 struct BurnWindow {
     length: Millis,
-    /// The index of the newest slot, counted from the Unix epoch.
+    /// The index of the newest time bucket of the sliding window, counted from the Unix epoch.
     newest: u64,
     slots: [BurnSlot; BUFFER_LEN],
 }
@@ -128,7 +129,8 @@ impl BurnRate {
         verdict
     }
 
-    /// Ends the current run of findings, because the missed samples may have had no errors.
+    /// Handles missed samples by giving the next finding a new start time, because the missed samples may
+    /// have had no errors.
     pub(super) const fn handle_gap(&mut self) {
         self.found_since = None;
     }

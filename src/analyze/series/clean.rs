@@ -121,7 +121,7 @@ impl CleanSamples {
         }
     }
 
-    /// Returns the number of samples to skip before the next one.
+    /// Returns the number of samples to omit before the next one, to simulate gaps in the series.
     fn samples_to_skip(&mut self) -> u64 {
         if self.kind != CleanSeries::Gaps {
             return 0;
@@ -159,7 +159,8 @@ impl Iterator for CleanSamples {
     }
 }
 
-/// Returns the daily cycle, from -1 to 1. Two parabolas approximate a sine wave.
+/// Returns the value, from -1 to 1, of a daily wave at the sample `index`. Two parabolas approximate a sine
+/// wave.
 fn daily_cycle(index: u64) -> f64 {
     let half = 2.0 * to_f64(index % SAMPLES_PER_DAY) / to_f64(SAMPLES_PER_DAY);
     if half < 1.0 { 4.0 * half * (1.0 - half) } else { -4.0 * (half - 1.0) * (2.0 - half) }

@@ -24,9 +24,11 @@ pub enum Anomaly {
         value: f64,
         /// The mean of the recent values.
         mean: f64,
-        /// The distance from this value and mean to the nearest earlier value and mean.
+        /// The distance from this (value, long-term mean) pair to the nearest pair that the series had
+        /// earlier.
         distance: f64,
-        /// The usual distance from a value and mean to the nearest earlier value and mean.
+        /// The typical distance from a (value, long-term mean) pair of this series to the nearest earlier
+        /// pair.
         usual: f64,
     },
     /// A value that is far from its prediction.
@@ -42,9 +44,9 @@ pub enum Anomaly {
     Outside {
         /// The observed value.
         value: f64,
-        /// The bound of the range that the value crossed.
+        /// The minimum or maximum of the earlier values, whichever the observed value crossed.
         end: f64,
-        /// The width of the range.
+        /// The difference between the maximum and the minimum of the earlier values.
         width: f64,
     },
     /// A lasting change in level.
@@ -73,7 +75,7 @@ pub enum Anomaly {
         limit: f64,
         /// The hours until the limit is reached.
         hours: f64,
-        /// The threshold for `hours` at which a finding is reported.
+        /// The warning horizon: a finding is reported if the limit will be reached within this many hours.
         within_hours: f64,
     },
     /// An unusually long time without a completion.
@@ -101,8 +103,9 @@ impl Anomaly {
         }
     }
 
-    /// Returns the derived measurement of a detector that does not compare raw values: the smaller of the two
-    /// burn rates, or a time in seconds.
+    /// Returns the quantity that was compared with a threshold, if it is not the raw sample value. For a burn
+    /// rate anomaly, this is the smaller of the long-window and short-window rates. For an approaching limit
+    /// or a stall, it is a duration in seconds.
     #[must_use]
     pub fn derived_measurement(self) -> Option<f64> {
         match self {
@@ -113,8 +116,8 @@ impl Anomaly {
         }
     }
 
-    /// Returns the distance from the value to the nearest completely normal value. Returns infinity for
-    /// monotonic detectors, where no normal value can lie between two anomalous ones.
+    /// Returns the distance from the observed value to the nearest value that the detector considers
+    /// completely normal. Returns infinity for detectors whose anomalous values form one contiguous range.
     #[must_use]
     pub fn distance_from_normal(self) -> f64 {
         match self {
@@ -171,7 +174,8 @@ impl fmt::Display for Explanation {
                 )
             }
             Anomaly::Stalled { silent, usual } => {
-                write!(f, "nothing has changed for {silent:.0} s; the usual maximum is {usual:.0} s")
+                write!(f, "nothing has changed for {silent:.0} s; the series usually changes at least every \
+                     {usual:.0} s")
             }
         }
     }

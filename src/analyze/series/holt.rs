@@ -21,9 +21,9 @@ use super::{
     sample::{DetectorVerdict, SeriesSample, count_to_f64, is_plausible, is_plausible_non_negative},
 };
 
-/// The smoothing factor for the level.
+/// The exponential smoothing factor for the series' estimated level, in Holt's method.
 const LEVEL_SMOOTHING: f64 = 0.2;
-/// The smoothing factor for the trend.
+/// The exponential smoothing factor for the series' estimated trend, in Holt's method.
 const TREND_SMOOTHING: f64 = 0.02;
 /// The smoothing factor for the usual (mean absolute) prediction error.
 const ERROR_SMOOTHING: f64 = 0.01;
@@ -32,9 +32,9 @@ const CLIP: f64 = 4.0;
 /// The threshold for a finding, as a multiple of the usual (mean absolute) prediction error. Normally
 /// distributed noise exceeds it less than once in a million samples.
 const THRESHOLD: f64 = 7.0;
-/// The threshold for a finding, as a multiple of the largest recent error.
+/// The threshold for a finding, as a multiple of the largest recent prediction error.
 const PEAK_FACTOR: f64 = 1.5;
-/// The per-sample decay factor for the largest error.
+/// The per-sample decay factor for the largest recent prediction error.
 const PEAK_DECAY: f64 = 0.9998;
 /// The number of initial samples that train the detector without producing findings.
 const WARM_UP: u64 = 200;

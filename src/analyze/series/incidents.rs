@@ -24,23 +24,24 @@ use quorate_types::Sensitivity;
 /// The anomaly strength at which a finding is remembered as an incident, as a multiple of the threshold for a
 /// finding.
 const INCIDENT_STRENGTH: f64 = 20.0;
-/// The tolerance for matching an incident, as a fraction of the incident's distance from the mean.
+/// How far a value may be from a remembered incident's value and still count as the same incident, as a
+/// fraction of that incident's distance from the series' mean.
 const MATCH_TOLERANCE: f64 = 0.2;
-/// The number of non-matching samples after which a match counts as a recurrence: about half an hour at one
-/// sample per minute.
+/// The minimum number of samples between two occurrences of a remembered incident's value for the second to
+/// count as a recurrence. It is about half an hour at one sample per minute.
 const MIN_RECURRENCE_GAP: u32 = 28;
 /// The anomaly strength reported when a remembered incident recurs, as a multiple of the threshold for a
 /// finding. It is the same at every sensitivity.
 const RECURRENCE_STRENGTH: f64 = 1.25;
 /// The maximum length of an incident, in samples.
 const MAX_INCIDENT_SAMPLES: u32 = 300;
-/// The number of recurrences at which an incident is forgotten. The count decays with a half-life of about
-/// 1,400 samples.
+/// The number of recent recurrences at which a remembered incident is considered normal and is forgotten. The
+/// recurrence count decays with a half-life of about 1,400 samples.
 const MAX_RECURRENCES: f64 = 4.0;
 const RECURRENCE_DECAY: f64 = 0.9995;
 /// The maximum number of remembered incidents.
 const MAX_INCIDENTS: usize = 8;
-/// The number of samples over which the usual distance from the mean is averaged.
+/// The length, in samples, of the moving average of each value's distance from the series' recent mean.
 const AVERAGING_SAMPLES: f64 = 2000.0;
 
 /// The novelty detector that remembers incidents, and its state.
@@ -59,7 +60,7 @@ struct RememberedIncident {
     tolerance: f64,
     /// The number of samples since the series last matched this incident.
     samples_since_match: u32,
-    /// The number of matching samples in the latest occurrence.
+    /// The number of samples that had this incident's value during its latest occurrence.
     matching_samples: u32,
     /// The decaying count of recent recurrences.
     recurrences: f64,

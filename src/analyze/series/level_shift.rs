@@ -31,12 +31,13 @@ use quorate_types::UnixMillis;
 /// The number of samples that train the detector without producing findings, both initially and after each
 /// shift.
 pub(super) const WARM_UP: u64 = 300;
-/// The number of samples over which the reference level is averaged.
+/// The length, in samples, of the moving average that gives the baseline level against which shifts are
+/// detected.
 const AVERAGING_SAMPLES: f64 = 1000.0;
-/// The cap on a single deviation, as a multiple of the usual deviation.
+/// The cap on one sample's deviation from the baseline level, as a multiple of the series' typical deviation.
 const CLIP: f64 = 4.0;
-/// The CUSUM slack: the amount that a deviation, divided by the usual deviation, must exceed to increase a
-/// cumulative sum. Seasonality and noise stay below it on average.
+/// The CUSUM slack parameter, in multiples of the series' typical deviation from its baseline level. Only
+/// deviations larger than this increase a cumulative sum. Seasonality and noise stay below it on average.
 const SLACK: f64 = 1.5;
 /// The cumulative sum at which a finding is reported.
 const THRESHOLD: f64 = 60.0;
@@ -46,7 +47,8 @@ const MAX_PAST_LEVELS: usize = 24;
 /// The number of times that a series must have been at a level before a shift to that level is no longer
 /// reported.
 const MAX_VISITS: usize = 3;
-/// The tolerance for matching an earlier level, as a multiple of the usual deviation.
+/// The maximum difference at which a new level of the series counts as equal to an earlier one, as a multiple
+/// of the series' typical deviation.
 const MATCH_TOLERANCE: f64 = 3.0;
 
 /// The level shift detector and its state.
@@ -62,8 +64,8 @@ pub struct LevelShift {
     past_levels: VecDeque<f64>,
 }
 
-/// One side (upward or downward) of the CUSUM, with the total and count of the values since that side's sum
-/// was last 0.
+/// One direction (upward or downward) of a two-sided CUSUM. It also stores the total and the number of the
+/// sample values since its cumulative sum was last 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 struct CumulativeSum {
     sum: f64,

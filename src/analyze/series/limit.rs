@@ -24,7 +24,8 @@ use quorate_types::{Millis, Quantity, UnixMillis};
 const WEIGHT_DECAY: f64 = 0.99;
 /// The number of initial samples that train the detector without producing findings.
 pub(super) const WARM_UP: u64 = 60;
-/// The default warning horizon for a limit. It leaves an operator enough time to respond.
+/// The default for how far in advance the detector warns that a series will reach a limit. It leaves an
+/// operator enough time to respond.
 pub const DEFAULT_HORIZON: Millis = Millis::from_secs(4 * 60 * 60);
 
 /// The detector for a trend towards a limit, and its state.
@@ -109,7 +110,8 @@ impl LimitForecast {
         verdict
     }
 
-    /// Ends the current run of findings, because the series may have fallen during the missed samples.
+    /// Handles missed samples by giving the next finding a new start time, because the series may have fallen
+    /// in the meantime.
     pub(super) const fn handle_gap(&mut self) {
         self.found_since = None;
     }
@@ -160,7 +162,8 @@ impl RegressionSums {
         self.vv += value * value;
     }
 
-    /// Returns the current level and the slope per hour, if the line rises and fits well enough (LIMIT-2).
+    /// Returns the current value and the slope per hour of the least-squares line, if that line rises and
+    /// fits the samples well enough (LIMIT-2).
     fn rising_trend(&self) -> Option<RisingTrend> {
         let times = self.tt - self.t * self.t / self.w;
         let values = self.vv - self.v * self.v / self.w;

@@ -11,10 +11,11 @@ use super::sample::{MAX_COUNT, count_to_f64, is_plausible};
 const MAX_BLOCKS: usize = 32;
 /// The minimum number of blocks of values needed to distinguish a linear trend from chance.
 const MIN_BLOCKS: usize = 8;
-/// The initial number of values per block.
+/// The initial number of consecutive values that are averaged into one point (a block) for fitting the trend
+/// line.
 const INITIAL_BLOCK_SIZE: u64 = 16;
-/// The fraction of the variance of the block means (R squared) that a fitted line must explain to be
-/// accepted. [`KEEP_R_SQUARED`] is the fraction for keeping an accepted line.
+/// The minimum R squared at which a line fitted to a series' history is accepted as its trend. A line that is
+/// already accepted only needs [`KEEP_R_SQUARED`].
 const ACCEPT_R_SQUARED: f64 = 0.7;
 const KEEP_R_SQUARED: f64 = 0.6;
 

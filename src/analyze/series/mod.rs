@@ -251,7 +251,7 @@ impl SeriesDetector {
         }
     }
 
-    /// Handles missed samples by ending the current run of findings, so that the next finding gets a new
+    /// Handles missed samples by treating any ongoing anomaly as ended, so that the next finding gets a new
     /// start time.
     pub(crate) const fn handle_gap(&mut self) {
         match self {
@@ -267,8 +267,9 @@ impl SeriesDetector {
         }
     }
 
-    /// Returns whether the state could have resulted from real samples. Checks only what the size bound and
-    /// the arithmetic rely on (SERIES-4, SERIES-5).
+    /// Returns whether the detector's state is plausible, meaning that real samples could have produced it.
+    /// Checks only what is needed to keep the state's size bounded and its arithmetic finite (SERIES-4,
+    /// SERIES-5).
     pub(crate) fn is_valid(&self) -> bool {
         match self {
             Self::Novelty(detector) => detector.is_valid(),

@@ -45,19 +45,22 @@ use quorate_types::UnixMillis;
 
 /// The number of samples in the long-term mean. A day of five-minute samples has 288.
 const LONG_MEAN_SAMPLES: u32 = 300;
-/// The weight of the long-term mean relative to the value.
+/// The weight of the long-term mean, relative to the sample's own value, when the distance between two
+/// (value, mean) pairs is computed.
 const LONG_WEIGHT: f64 = 0.5;
 /// The delay, in samples, before a (value, long-term mean) pair is added to the history.
 const LAG: usize = 40;
 /// The number of initial samples that train the detector without producing findings.
 pub(super) const WARM_UP: u64 = 170;
-/// The cooldown after an alarm: a fixed number of samples plus a fraction of all samples so far.
+/// The fixed part of the cooldown after an alarm, in samples. The cooldown also grows by a fraction of the
+/// number of samples seen so far.
 const COOLDOWN_SAMPLES: f64 = 80.0;
 const COOLDOWN_FRACTION: f64 = 0.03;
 /// The maximum cooldown in samples, so that a series that has run for years is not unmonitored for hours
 /// after each alarm.
 const MAX_COOLDOWN_SAMPLES: f64 = 600.0;
-/// The factor by which an alarm must exceed the previous one to interrupt the cooldown.
+/// How many times stronger than the previous alarm a new alarm must be to be raised during the previous
+/// alarm's cooldown.
 const ESCALATION_FACTOR: f64 = 3.0;
 /// The per-sample decay factor for the last alarm's strength.
 const ALARM_DECAY: f64 = 0.995;
@@ -69,15 +72,15 @@ const DISTANCE_AVERAGING_SAMPLES: f64 = 5000.0;
 const STEP_AVERAGING_SAMPLES: f64 = 2000.0;
 /// The number of samples over which the usual distance from the trend line is averaged.
 const LINE_AVERAGING_SAMPLES: f64 = 1000.0;
-/// The resolution at which the history is quantised, as a fraction of the range of values so far. It is also
-/// the smallest unit in which an anomaly's strength is measured (NOVELTY-4).
+/// The resolution at which the detector stores earlier values, as a fraction of the range of values so far.
+/// It is also the smallest unit of distance used to score an anomaly (NOVELTY-4).
 const RESOLUTION: f64 = 0.01;
 /// The anomaly strength (NOVELTY-4) at which a finding is reported. It is tuned so that anomaly-free series
 /// produce fewer than three alarms per 10,000 samples.
 const THRESHOLD: f64 = 0.5;
 
-/// The factor by which a sample's distance from the history must exceed the distance that recent samples
-/// frequently reach, for the sample to be a finding (NOVELTY-7).
+/// The factor that suppresses findings for frequent behaviour (NOVELTY-7). A sample's distance from all
+/// earlier samples must be at least this many times the distance that recent samples have often reached.
 const PEAK_FACTOR: f64 = 2.0;
 
 /// The novelty detector and its state.
@@ -133,7 +136,7 @@ impl Default for Novelty {
     }
 }
 
-/// The inputs for scoring a sample (NOVELTY-4) and for explaining the result.
+/// The values needed to compute a sample's novelty score (NOVELTY-4) and to explain it.
 #[derive(Clone, Copy, Debug)]
 struct NoveltyInputs {
     /// The number of earlier samples.
@@ -189,8 +192,8 @@ impl Novelty {
         self.summary.map(|seen| seen.first + self.long_window.mean())
     }
 
-    /// Learns from the next sample. If it raises an alarm, returns the strength relative to the threshold,
-    /// and an explanation.
+    /// Scores the next sample and learns from it. If the sample is anomalous, returns its anomaly strength as
+    /// a multiple of the threshold, and an explanation.
     pub(super) fn measure(&mut self, sample: SeriesSample) -> Option<(f64, Explanation)> {
         let absolute = sample.value.to_f64();
         let first = self.summary.map_or(absolute, |seen| seen.first);

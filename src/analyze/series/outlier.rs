@@ -39,39 +39,40 @@ use super::{
 };
 use quorate_types::{Millis, Sensitivity, UnixMillis};
 
-/// The smoothing factor for the level.
+/// The exponential smoothing factor for the series' level, which is the baseline that outliers are measured
+/// from.
 const LEVEL_SMOOTHING: f64 = 0.01;
 /// The number of initial samples that train the detector without producing findings.
 pub(super) const WARM_UP: u64 = 200;
 /// The number of recent distances between a sample and the series' smoothed level that are stored.
 const MAX_DISTANCES: usize = 1000;
-/// Selects the quantile that defines the usual distance from the series' level: one in this many recent
-/// distances exceeds it.
+/// Selects the quantile of recent deviations from the series' smoothed level that counts as the usual
+/// deviation. One in this many deviations is larger.
 const TAIL_DIVISOR: usize = 50;
-/// The lower limit for the usual distance from the series' level, as a fraction of the largest recent
-/// distance.
+/// The minimum for the usual deviation from the series' smoothed level, as a fraction of the largest recent
+/// deviation.
 const MIN_FRACTION_OF_LARGEST: f64 = 0.25;
 /// The number of samples between recomputations of the usual distance from the series' level.
 const RECOMPUTE_EVERY: u64 = 16;
-/// The threshold for a finding. A value's distance from the series' level must be this many times the usual
-/// distance, and this many times the distance that recent findings frequently reach (OUTLIER-5).
+/// The threshold for a finding. A value must deviate from the series' smoothed level by this many times the
+/// usual deviation. It must also deviate this many times as far as recent findings often have (OUTLIER-5).
 const THRESHOLD: f64 = 2.0;
-/// The number of days for which the hourly value ranges are stored.
+/// The number of days for which the detector stores each hour's minimum and maximum value.
 const HISTORY_DAYS: usize = 8;
 const HOURS: usize = 24;
 const HOUR_MS: u64 = 3_600_000;
 /// The number of consecutive outliers after which the value is accepted as the new normal.
 const NEW_NORMAL_AFTER: u32 = 300;
-/// The number of recent findings that must have reached a distance from the series' level for that distance
-/// to count as frequent (OUTLIER-5).
+/// The number of recent findings that must have deviated from the series' level by a given amount before a
+/// deviation of that size counts as frequent (OUTLIER-5).
 const FREQUENT_FINDINGS: usize = 5;
-/// The per-sample decay factor for the distances of earlier findings.
+/// The per-sample decay factor for the stored sizes of earlier outliers.
 const PEAK_DECAY: f64 = 0.9998;
-/// The minimum interval between samples at which a single outlier is reported immediately. One such sample
-/// covers enough time to be an incident, and waiting for the next would take too long.
+/// The sampling interval at or above which a single outlier is reported immediately. In such a series, one
+/// sample covers enough time to be an incident, and waiting for a second outlier would take too long.
 const SLOW_SAMPLING_INTERVAL: Millis = Millis::from_secs(300);
-/// The distance at which a single outlier in a frequently sampled series is reported without a second one, as
-/// a multiple of the threshold.
+/// The multiple of the detection threshold at which a single outlier in a frequently sampled series is
+/// reported immediately. A smaller outlier is reported only if the next sample is an outlier too.
 const SINGLE_SPIKE_FACTOR: f64 = 3.0;
 
 /// The outlier detector and its state.
@@ -81,14 +82,15 @@ pub struct Outlier {
     level: f64,
     /// The number of samples that the detector has learned from.
     samples: u64,
-    /// The recent distances from the level, in single precision, oldest first.
+    /// The distances of recent samples from the series' smoothed level, in single precision, oldest first.
     distances: VecDeque<f32>,
     median_distance: f64,
     usual_distance: f64,
     hourly_ranges: [VecDeque<HourlyRange>; HOURS],
-    /// The distances of the largest recent findings, largest first.
+    /// The distances from the series' smoothed level of the largest recent findings, largest first.
     largest: [f64; FREQUENT_FINDINGS],
-    /// The length of the current run of outliers and the largest distance in it.
+    /// The number of consecutive outliers up to now, and the largest distance from the series' level among
+    /// them.
     run: (u32, f64),
     /// The time of the previous sample.
     last_sample_at: UnixMillis,
@@ -264,8 +266,8 @@ impl Outlier {
         }
     }
 
-    /// Returns the point nearest to `value` in the ranges recorded on earlier days within an hour of this
-    /// time of day.
+    /// Returns the value closest to `value` within the ranges that the series covered on earlier days, within
+    /// an hour of the same time of day.
     fn nearest_at_time_of_day(&self, at: UnixMillis, value: f64) -> Option<f64> {
         let (hour, today) = hour_and_day(at);
         let near =

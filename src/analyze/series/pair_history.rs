@@ -1,6 +1,6 @@
-//! The quantised history of the novelty detector: a bounded set of pairs in which every pair seen so far is
-//! within the set's resolution of a stored pair. It computes distances but does not score them. Invariant: it
-//! stores at most [`MAX_PAIRS`] pairs.
+//! The quantised history of the novelty detector: a bounded set of (value, long-term mean) pairs in which
+//! every pair seen so far is within the set's resolution of a stored pair. It computes distances but does not
+//! score them. Invariant: it stores at most [`MAX_PAIRS`] pairs.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -10,7 +10,8 @@ use super::sample::is_plausible_non_negative;
 /// for the long-term mean fit within the size limit for a detector's state.
 const MAX_PAIRS: usize = 760;
 
-/// The factor by which the history's resolution gets coarser when it holds [`MAX_PAIRS`] pairs.
+/// The factor by which the minimum distance between stored (value, long-term mean) pairs grows when the
+/// history reaches [`MAX_PAIRS`] pairs.
 const COARSENING_FACTOR: f64 = 1.3;
 
 /// A value and its weighted long-term mean, in single precision and relative to the first value of the
@@ -50,12 +51,14 @@ impl PairHistory {
             && self.pairs.iter().all(ValueMeanPair::is_valid)
     }
 
-    /// Returns the distance to the nearest stored pair, or zero if there is none.
+    /// Returns the distance from `pair` to the nearest stored (value, long-term mean) pair, or zero if none
+    /// is stored.
     pub(super) fn distance(&self, pair: ValueMeanPair) -> f64 {
         min_squared_distance(&self.pairs, pair).map_or(0.0, f64::sqrt)
     }
 
-    /// Adds a pair, unless a stored pair is within the resolution or within `floor` of it.
+    /// Stores a (value, long-term mean) pair, unless a stored pair is already close to it. Close means within
+    /// the history's resolution or within `floor`, whichever is larger.
     pub(super) fn add(&mut self, pair: ValueMeanPair, floor: f64) {
         let grain = self.resolution.max(floor);
         if is_near(&self.pairs, pair, grain) {

@@ -6,13 +6,15 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::sample::is_plausible_non_negative;
 
-/// The number of stored peaks, each the largest anomaly distance in one block of samples. One anomaly
-/// occupies one or two, so several anomalies in a row are still reported.
+/// The number of stored peaks. A peak is the largest distance from the novelty detector's history within one
+/// block of consecutive samples. One anomaly produces only one or two peaks, so several anomalies in a row
+/// are still reported.
 const PEAK_COUNT: usize = 10;
-/// The number of consecutive samples that form one block and contribute one peak. It equals the delay before
-/// a sample is added to the novelty detector's history.
+/// The number of consecutive samples from which only the largest anomaly distance is kept. It equals the
+/// delay before a sample is added to the novelty detector's history.
 const BLOCK_SAMPLES: u32 = 40;
-/// The per-sample decay factor for a peak, which gives a half-life of about 3,500 samples.
+/// The per-sample decay factor for the stored largest anomaly distances. It gives a half-life of about 3,500
+/// samples.
 const PEAK_DECAY: f64 = 0.9998;
 
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]

@@ -15,7 +15,8 @@ use super::{
 
 /// The number of initial samples that train the detector without producing findings.
 const WARM_UP: u64 = 300;
-/// The threshold for a finding, as a fraction of the range's width.
+/// How far a value must lie outside the range of all earlier values to be a finding, as a fraction of that
+/// range's width.
 const THRESHOLD_FRACTION: f64 = 0.25;
 
 /// The range detector and its state.

@@ -57,8 +57,9 @@ pub(super) const fn threshold_factor(sensitivity: Sensitivity) -> f64 {
 /// samples.
 pub(super) const MAX_COUNT: u64 = 1 << 53;
 
-/// Returns whether a number in a detector's state could have come from real samples. Quantities are below 2 *
-/// 10^29, and the largest sums add a few thousand of their squares, weighted by squared hours.
+/// Returns whether a number in a detector's state is small enough to have come from real samples. Sample
+/// values are below 2 * 10^29. The largest numbers that a detector stores are sums of a few thousand squared
+/// values, each multiplied by a squared time in hours.
 pub(super) fn is_plausible(number: f64) -> bool {
     number.abs() < 1e90
 }

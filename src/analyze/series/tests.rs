@@ -108,8 +108,8 @@ fn the_novelty_of_a_series_depends_neither_on_its_origin_nor_on_its_unit() {
     }
 }
 
-/// A service with one sample per minute has five outages of ten minutes, spaced half an hour, one day or
-/// three days apart.
+/// A service with one sample per minute has five ten-minute outages. The test runs with the outages half an
+/// hour, one day and three days apart.
 #[test]
 fn the_same_outage_is_found_each_time() {
     const SAMPLES_BEFORE_OUTAGES: u64 = 2000;
@@ -257,8 +257,8 @@ fn a_level_shift_is_reported_with_its_start_time_and_a_spike_is_ignored() {
 /// A piecewise constant error ratio: the end minute and the ratio of each phase.
 type ErrorRatioPhases = &'static [(u64, f64)];
 
-/// Feeds one sample per minute. Returns the factor and the long window, in hours, of the finding for the last
-/// sample.
+/// Feeds the burn rate detector one error ratio per minute. If the last sample produces a finding, returns
+/// the burn rate threshold that was exceeded and the length in hours of the long window that exceeded it.
 fn final_burn_finding(steps: ErrorRatioPhases) -> Option<(f64, f64)> {
     let mut detector = BurnRate::new(number(0.999)).expect("the objective is valid");
     let (mut minute, mut last) = (0, DetectorVerdict::QUIET);

@@ -74,8 +74,8 @@ impl OperatorClient {
         found.ok_or_else(|| OperatorClientError::NoAgreement { needed, troubles: answers.errors() })
     }
 
-    /// Fetches the conduct overview from replicas that have already processed the request that the operator
-    /// key `key` signed with the counter `counter`.
+    /// Fetches the overview of all replicas' conduct, using only replicas that have already processed a given
+    /// operator request. That request is identified by its signing key `key` and its `counter`.
     ///
     /// # Errors
     /// Returns [`OperatorClientError::NoAgreement`] if too few of those replicas agree.

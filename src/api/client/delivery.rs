@@ -139,14 +139,14 @@ fn outcome_to_result(
         }
         RequestEffect::Refused { why, .. } => Err(OperatorClientError::Refused(vec![why.clone()])),
         RequestEffect::OrderedBefore { took_effect: false } => {
-            let why = "it was refused earlier, and these replicas no longer store the reason".to_owned();
+            let why = "the same request was refused earlier, and these replicas no longer store the reason".to_owned();
             Err(OperatorClientError::Refused(vec![why]))
         }
     }
 }
 
-/// Returns a result if enough replicas agree on whether the request took effect. The details of their
-/// outcomes may differ, because some replicas no longer store the block that contains the request.
+/// Returns a result if enough replicas agree on whether an operator's request took effect. The replicas need
+/// not agree on other details, because some may no longer store the block that contains the request.
 fn agree_on_effect(
     reported: &[RequestOutcome],
     enough: usize,

@@ -134,14 +134,15 @@ pub enum OperatorClientError {
     },
     /// The request was committed, but no certified head reflected it before the deadline.
     #[error(
-        "the request is committed, but the client timed out waiting for a certified head that reflects it"
+        "the request is committed, but the client timed out waiting for a certified head that reflects \
+             it; check the result with `quorate status`"
     )]
     NoHead,
 }
 
 impl OperatorClientError {
-    /// Returns whether the request was refused because another request of the same key had a counter at least
-    /// as high.
+    /// Returns whether the request was rejected because its replay-protection counter was too low. The same
+    /// operator key had already signed a request with an equal or higher counter.
     #[must_use]
     pub fn is_old_counter(&self) -> bool {
         matches!(self, Self::Refused(reasons) if reasons.iter().any(|reason| is_old_counter(reason)))
@@ -149,8 +150,9 @@ impl OperatorClientError {
 }
 
 impl SubmitResponse {
-    /// Returns whether the replica refused the request because another request of the same key had a counter
-    /// at least as high. See [`OperatorClientError::is_old_counter`].
+    /// Returns whether the replica rejected the request because its replay-protection counter was too low.
+    /// The same operator key had already signed a request with an equal or higher counter. See
+    /// [`OperatorClientError::is_old_counter`].
     #[must_use]
     pub fn is_old_counter(&self) -> bool {
         matches!(self, Self::Refused(reason) if is_old_counter(reason))
@@ -208,7 +210,7 @@ pub struct AwaitingPlan {
 pub struct CommittedRequest {
     /// The outcome that the replicas reported.
     pub outcome: RequestOutcome,
-    /// The first heads that reflect the request.
+    /// The shard and number of the first head of each shard that reflects the request.
     pub marks: Vec<HeadMark>,
     /// The number of replicas that had reported this outcome when the client accepted it.
     pub said_by: usize,
@@ -406,8 +408,8 @@ impl OperatorClient {
         Err(OperatorClientError::NoAgreement { needed: enough, troubles: answers.errors() })
     }
 
-    /// Waits until enough replicas agree on the `part` of their responses. Returns that part and the number
-    /// of replicas that agree.
+    /// Waits until enough replicas return responses from which the function `part` extracts the same value.
+    /// Returns that value and the number of replicas that agree.
     async fn await_agreement<A, T: Clone + PartialEq>(
         &self,
         mut answers: ReplicaResponses<A>,
@@ -474,8 +476,8 @@ impl OperatorClient {
         Ok(heads)
     }
 
-    /// Waits for a certified head that is at least as new as `mark`. If `may_not_exist` is set, returns
-    /// `None` once enough replicas have no head for the shard.
+    /// Waits for a certified head with the shard in `mark` and at least the head number in `mark`. If
+    /// `may_not_exist` is set, returns `None` once enough replicas report that the shard has no head.
     async fn await_head(
         &self,
         mark: HeadMark,
@@ -563,8 +565,8 @@ impl<A> ReplicaResponses<A> {
         self.latest.values().filter_map(|response| read(response.as_ref().ok()?)).collect()
     }
 
-    /// Returns the number of replicas that may still respond. `read` is the number of usable responses so
-    /// far.
+    /// Returns the number of replicas that have not responded yet or will be retried. `read` is the number of
+    /// usable responses so far, and is used only in a debug assertion.
     fn pending_count(&self, read: usize) -> usize {
         let answered = self
             .latest
@@ -604,7 +606,7 @@ fn error_messages(
     deduplicate_messages(words.collect())
 }
 
-/// Returns the stops of the selected targets.
+/// Returns the active operator stops of each selected target.
 fn collect_active_stops(
     status: &StatusSnapshot,
     targets: &TargetSelection,

@@ -24,8 +24,8 @@ use quorate_runtime::{
 };
 use quorate_types::{Digest, TargetId};
 
-/// The limits for a response that covers the whole fleet. 20,000 targets that all 64 operators have stopped
-/// take about 300 MB.
+/// The size limit and timeout for a response that lists all targets. The largest such response is about 300
+/// MB, for 20,000 targets that each have a stop from all 64 operators.
 pub(super) const WHOLE_FLEET_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(60), body_bytes: 512 * 1024 * 1024 };
 
@@ -35,7 +35,8 @@ const PAGE_LIMITS: ResponseLimits =
 /// The maximum number of target names in one query. It keeps the URL below 2,200 bytes.
 const NAMES_PER_QUERY: usize = 16;
 
-/// The part of a status that a caller needs. A replica of an earlier release always returns all of it.
+/// The part of a replica's status that a caller needs. A replica that runs an earlier release always returns
+/// its entire status.
 #[derive(Clone)]
 pub(super) enum StatusPart {
     Summary,
@@ -48,10 +49,11 @@ pub(super) enum StatusPart {
 }
 
 impl OperatorClient {
-    /// Fetches the entries that remain in the genesis for the removed targets with these names.
+    /// Fetches the last definitions of the removed targets with these names. The genesis keeps a target's
+    /// entry after the target is removed.
     ///
-    /// It uses at most half of the remaining time, so that the caller can continue if too few replicas have
-    /// this route.
+    /// The call uses at most half of the time until the client's deadline, so that the caller can continue if
+    /// too few replicas have this route.
     ///
     /// # Errors
     /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree, or if they run an earlier
@@ -77,7 +79,7 @@ impl OperatorClient {
     }
 }
 
-/// Reads one result from one replica, with as many requests as needed.
+/// A reader that fetches one paginated result from one replica.
 pub(super) struct PageReader {
     client: HttpClient,
     breaker: SharedCircuitBreaker,
@@ -172,7 +174,7 @@ impl PageReader {
         }
         if Digest::of(text.as_bytes()) != page.digest {
             return Err(SubmitResponse::Unanswered(format!(
-                "{}: the policies changed while they were read",
+                "{}: the policies changed while they were being downloaded; try again",
                 self.url
             )));
         }

@@ -160,8 +160,9 @@ impl OperatorClient {
     /// Returns the active agents that do not support this rules version, merged from all replicas that
     /// respond.
     ///
-    /// The result is `complete` if the responses of a quorum are complete, because every quorum includes a
-    /// replica that a working agent polls.
+    /// The result is marked `complete` if a quorum of replicas have each run long enough to have seen all
+    /// agents that poll them. That is sufficient because a working agent polls at least one replica in every
+    /// quorum.
     pub async fn outdated_agents(&self, root: &VerifiedRoot, rules: u32) -> OutdatedAgents {
         let mut answers = self.poll(&format!("/v1/outdated-agents?rules={rules}"), 0);
         while answers.latest.len() < self.replica_count() && answers.next(|_, _| {}).await {}

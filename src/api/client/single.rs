@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const STATUS_BYTES: usize = 64 * 1024 * 1024;
 /// The size limit for the series list, enough for a million series.
 const SERIES_BYTES: usize = 256 * 1024 * 1024;
-/// The size limit for one signed shadow-mode plan. Such a plan is about 3 KiB.
+/// The size limit for one signed plan of a policy in shadow mode. Such a plan is about 3 KiB.
 const ADVICE_BYTES: usize = 16 * 1024;
 /// The size limit for the evidence list. A committee of 100 has at most a few thousand entries of 250 bytes.
 const OFFENCES_BYTES: usize = 1024 * 1024;
@@ -191,7 +191,8 @@ impl ReplicaClient {
         })
     }
 
-    /// Fetches the newest shadow-mode plan (advice) of every policy in shadow mode.
+    /// Fetches, for every policy in shadow mode, the newest plan that it would have issued. The API calls
+    /// these plans advice.
     pub async fn advice(&self) -> Result<Vec<Envelope>, ReplicaClientError> {
         #[derive(Deserialize)]
         struct AdviceList {
@@ -232,12 +233,12 @@ impl ReplicaClient {
         self.fetch_json("/v1/series", SERIES_BYTES, "").await
     }
 
-    /// Fetches the list of proven offences.
+    /// Fetches the list of proven protocol violations by replicas.
     pub async fn offences(&self) -> Result<ProvenOffences, ReplicaClientError> {
         self.fetch_json("/v1/evidence", OFFENCES_BYTES, "the response is not a list of evidence: ").await
     }
 
-    /// Fetches the proof of one offence, exactly as the replica serves it.
+    /// Fetches the proof of one protocol violation, exactly as the replica serves it.
     pub async fn evidence(&self, digest: Digest) -> Result<String, ReplicaClientError> {
         let path = format!("/v1/evidence/{digest}");
         let body = self.get(&path, MAX_EVIDENCE_DOCUMENT_BYTES).await?;

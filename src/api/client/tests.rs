@@ -35,7 +35,8 @@ use quorate_knowledge::operator_request::{OperatorAction, OperatorRequest, StopM
 use quorate_runtime::http::client::HttpClient;
 use quorate_types::{Digest, Envelope, Epoch, HeadNumber, Shard, UnixMillis};
 
-/// Long enough for a heavily loaded machine. Tests that wait for the deadline use a shorter timeout.
+/// The client's timeout in these tests, long enough for a heavily loaded machine. Tests that expect a timeout
+/// use a shorter one.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn serve(routes: Router) -> String {
@@ -115,8 +116,9 @@ fn committed_outcome_json(digest: Digest, number: u64) -> Value {
     })
 }
 
-/// Returns a replica that responds to submissions with the status `taken`. If `number` is set, it reports
-/// every request as committed with that head number.
+/// Returns a mock replica that responds to each submitted request with the HTTP status that `taken` returns.
+/// If `number` is set, the replica reports every request as committed, and as reflected in the head with that
+/// number.
 fn replica(taken: impl Fn() -> StatusCode + Clone + Send + Sync + 'static, number: Option<u64>) -> Router {
     let take = post(async move || (taken(), Json(json!({"error": "it says no"}))));
     let end = get(async move |Path(digest): Path<Digest>| match number {

@@ -29,21 +29,22 @@ pub struct Margin {
     /// The owners that are single points of failure: the committee stops if all replicas of any one of them
     /// fail.
     pub critical_owners: BTreeSet<String>,
-    /// The replicas that receive nothing from sources that the other replicas receive, each with those
-    /// sources. They reduce `failures`.
+    /// The replicas that receive no telemetry from some sources that the other replicas receive, each with
+    /// those sources. Such replicas lower the number of further failures that can be tolerated.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub without_telemetry: BTreeMap<String, BTreeSet<SourceId>>,
     /// The replicas that report series that the other replicas lack, each with the sources of those series.
     /// Either the source posts only to that replica, or the replica is Byzantine.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub with_extra_telemetry: BTreeMap<String, BTreeSet<SourceId>>,
-    /// The sources that too few working replicas receive, so that no policy can read them.
+    /// The sources whose telemetry reaches too few working replicas, so that no policy can use it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unseen_sources: BTreeSet<SourceId>,
 }
 
 impl Margin {
-    /// Computes the margin, given the `missing` replicas that are disconnected or not signing.
+    /// Computes how many more faults the committee can tolerate. `missing` lists the replicas that are
+    /// disconnected or not signing.
     #[must_use]
     pub fn compute(
         size: CommitteeSize,
@@ -77,7 +78,8 @@ impl Margin {
         }
     }
 
-    /// Reduces the margin for replicas that lack a source's telemetry, because a value needs 2f + 1 reports.
+    /// Lowers the number of tolerable failures to account for replicas that lack a source's telemetry. A
+    /// series' value is only usable if 2f + 1 replicas report it.
     #[must_use]
     pub fn with_telemetry(
         mut self,
@@ -114,7 +116,7 @@ impl fmt::Display for Margin {
             0 if !self.unseen_sources.is_empty() => {
                 write!(
                     f,
-                    "too few replicas receive {} for policies to read it",
+                    "too few replicas receive telemetry from {}, so policies cannot use that telemetry",
                     comma_separated(&self.unseen_sources)
                 )?;
             }
@@ -130,11 +132,11 @@ impl fmt::Display for Margin {
                 "the failure of any one of {} stops the cluster",
                 comma_separated(critical_replicas)
             )?,
-            1.. => write!(f, "{failures} more of the replicas may fail")?,
+            1.. => write!(f, "{failures} more of the replicas can fail without stopping the cluster")?,
         }
         match liars {
             ..0 => f.write_str("; more replicas are suspected of lying than the cluster can tolerate")?,
-            0.. => write!(f, "; {liars} more may be Byzantine")?,
+            0.. => write!(f, "; {liars} more Byzantine replica(s) can be tolerated")?,
         }
         if !missing.is_empty() {
             write!(f, "; no votes from {}", comma_separated(missing))?;
@@ -209,24 +211,27 @@ mod tests {
     #[test]
     fn the_margin_names_the_single_failures_that_would_stop_the_cluster() {
         let cases: [(&str, &[u16], &str); 5] = [
-            ("abcd", &[], "1 more of the replicas may fail; 1 more may be Byzantine"),
+            ("abcd", &[], "1 more of the replicas can fail without stopping the cluster; 1 more Byzantine replica(s) \
+                 can be tolerated"),
             (
                 "aabc",
                 &[],
-                "1 more of the replicas may fail; 1 more may be Byzantine; the cluster stops if one of \
-                     these owners fails: a",
+                "1 more of the replicas can fail without stopping the cluster; 1 more Byzantine \
+                     replica(s) can be tolerated; the cluster stops if one of these owners fails: a",
             ),
             (
                 "abcd",
                 &[2],
-                "the failure of any one of r0, r1, r3 stops the cluster; 1 more may be Byzantine; no votes from r2",
+                "the failure of any one of r0, r1, r3 stops the cluster; 1 more Byzantine replica(s) \
+                     can be tolerated; no votes from r2",
             ),
-            ("abcd", &[1, 2], "the quorum is lost; 1 more may be Byzantine; no votes from r1, r2"),
+            ("abcd", &[1, 2], "the quorum is lost; 1 more Byzantine replica(s) can be tolerated; no votes from r1, r2"),
             (
                 "aabcdef",
                 &[6],
-                "1 more of the replicas may fail; 2 more may be Byzantine; no votes from r6; the \
-                     cluster stops if one of these owners fails: a",
+                "1 more of the replicas can fail without stopping the cluster; 2 more Byzantine \
+                     replica(s) can be tolerated; no votes from r6; the cluster stops if one of these \
+                     owners fails: a",
             ),
         ];
         for (owners, missing, expected) in cases {

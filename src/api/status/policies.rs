@@ -66,8 +66,8 @@ pub struct BlockedPolicyStatus {
 impl BlockedPolicyStatus {
     /// The value of `by` for a policy whose metric arrives in a form that the policy cannot use.
     pub const UNUSABLE: &str = blocked_policies::UNUSABLE;
-    /// The value of `by` for a policy whose value is unknown, or only known to be in a range that is too
-    /// wide.
+    /// The value of `by` for a policy whose series has an unknown value, or a range of possible values that
+    /// is too wide to decide the policy's condition.
     pub const UNDECIDED: &str = blocked_policies::UNDECIDED;
     /// The value of `by` for a policy whose threshold lies inside a histogram's bucket.
     pub const INSIDE_BUCKET: &str = blocked_policies::INSIDE_BUCKET;
@@ -80,8 +80,9 @@ impl BlockedPolicyStatus {
 
     /// Returns the policies that had no usable data in a control cycle.
     ///
-    /// A template is listed instead of its instances, and only if none of them has data. Most DAGs have never
-    /// failed, and that is no reason for an alert.
+    /// Policies that are generated from a template, such as one per DAG, are not listed individually. The
+    /// template is listed, and only if none of its policies has data. For example, most DAGs have no failure
+    /// metrics because they have never failed, which is no reason for an alert.
     pub fn without_data(report: &PlanningReport) -> impl Iterator<Item = Self> {
         blocked_policies::policies_without_data(report).map(Self::from)
     }

@@ -22,11 +22,12 @@ pub enum ServiceLevel {
     /// Everything works.
     #[default]
     Full,
-    /// The control loop runs, but something is missing.
+    /// The control loop runs, but a component such as a peer, the database or an agent is unavailable.
     Degraded,
-    /// The control loop runs, but no series arrive, or too few replicas receive a source.
+    /// The control loop runs but lacks telemetry: either no series arrive at all, or some source reaches too
+    /// few replicas.
     Blind,
-    /// Nothing new is certified. The plans in force stay in force.
+    /// The cluster certifies no new plans. The current plans stay in force.
     Holding,
 }
 
@@ -109,8 +110,8 @@ fn unknown_source(status: &SourceStatus) -> Option<(&SourceId, &str)> {
     status.source.as_ref().zip(status.unknown.as_ref().map(|unknown| unknown.cause.as_str()).or(unheard))
 }
 
-/// Describes what is missing. The text contains no times from this replica's own clock, so that all replicas
-/// describe a problem identically.
+/// Describes a health problem for the status output. The text contains no times from this replica's own
+/// clock, so that all replicas describe a problem identically.
 fn describe_problem(problem: HealthProblem<'_>) -> String {
     match problem {
         HealthProblem::NotReady(lacks) => lacks.to_owned(),
@@ -158,7 +159,7 @@ impl NotReadyReason {
         }
     }
 
-    /// Describes what a replica lacks for this reason.
+    /// Describes what a replica that is not ready for this reason lacks, such as "a quorum".
     const fn describe_missing(self) -> &'static str {
         match self {
             Self::Starting => "its journal (being read)",

@@ -24,8 +24,8 @@ pub struct SourceStatus {
     /// count against any quota.
     #[serde(default)]
     pub unselected: usize,
-    /// The data lost in the newest window in which the source reached a quota. Absent after five minutes
-    /// without such a window.
+    /// The data that was dropped in the newest window in which the source exceeded an ingest quota. Absent if
+    /// that has not happened in the last five minutes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub over_quota: Option<OverQuota>,
     /// The number of accepted data points.
@@ -36,16 +36,17 @@ pub struct SourceStatus {
     /// rejected.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub why: String,
-    /// The number of the source's series that the newest report omits.
+    /// The number of the source's series that this replica left out of its newest window report.
     pub left_out: usize,
     /// The number of cumulative streams that were evicted because the source exceeded its quota.
     pub forgotten: u64,
-    /// Whether missing samples from the source are ignored, because a relay that forwards the source is down
-    /// or lagging.
+    /// Whether a lack of samples from this source is not treated as a symptom, because a relay that forwards
+    /// the source is down or lagging.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unheard: bool,
-    /// The reason why this replica may have missed samples of the source. If present, missing samples do not
-    /// prove that the source stopped sending, and the source's values are only bounds.
+    /// The reason why this replica may have missed samples of the source. If present, a lack of samples does
+    /// not prove that the source stopped sending, and values computed from its samples are only lower or
+    /// upper bounds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unknown: Option<DataGapStatus>,
 }
@@ -144,7 +145,7 @@ impl SourceStatus {
                 [RefusalReason::Late, RefusalReason::Future].iter().any(|time| time.as_str() == reason)
             };
             let advice = if self.refused.keys().all(is_time) {
-                "; check its clock, unless a relay was catching up"
+                "; check its clock, unless a relay was delivering a backlog of old points"
             } else {
                 ""
             };
@@ -155,8 +156,8 @@ impl SourceStatus {
         })
     }
 
-    /// Returns what the source lost by exceeding its quota, if anything. Its other data and the other sources
-    /// are not affected.
+    /// Returns the data that was dropped because the source exceeded its ingest quota, if any. The source's
+    /// remaining data and other sources are not affected.
     #[must_use]
     pub fn quota_loss(&self) -> Option<QuotaLoss<'_>> {
         let is_above = self.forgotten > 0 || self.points_over_quota() > 0;
@@ -233,7 +234,7 @@ mod tests {
             SourceStatus::from_counts(Some(&source), &counts).rejected_points_warning()
         };
         let all = "source etl: 6 of 6 points were rejected since the replica started: 6 late (its clock); check \
-             its clock, unless a relay was catching up";
+             its clock, unless a relay was delivering a backlog of old points";
         assert_eq!(reported(0, 6).as_deref(), Some(all));
         assert!(reported(9, 1).is_some());
         assert_eq!((reported(100, 1), reported(0, 0)), (None, None));

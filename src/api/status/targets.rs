@@ -43,8 +43,8 @@ pub struct TargetStatus {
     /// The last time that something other than a plan changed the target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed_by_hand_ms: Option<UnixMillis>,
-    /// The number of consecutive plans after which something else reset the target. Present only if the count
-    /// is so high that the target gets no more plans.
+    /// The number of consecutive plans whose change was then undone by something other than quorate. Present
+    /// only if that happened so often that the target gets no more plans.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub contested: Option<u32>,
     /// The time until which the target gets no new plan, because its recent plans were not applied.
@@ -58,11 +58,11 @@ pub struct TargetStatus {
     /// for heads. Absent if no agent has.
     #[serde(default)]
     pub agent_asked_ms: Option<UnixMillis>,
-    /// The time at which the newest plan was issued, if agents may apply it but none has reported a result
-    /// for a minute.
+    /// The time at which the newest plan was issued. Present only if agents are allowed to apply that plan,
+    /// but none has reported a result for a minute.
     #[serde(default)]
     pub unapplied_since_ms: Option<UnixMillis>,
-    /// The results of the plans of each policy whose effect is evaluated.
+    /// For each policy whose plans are checked for their effect, how often the symptom improved afterwards.
     #[serde(default)]
     pub records: Vec<RecordStatus>,
     /// The evaluation of each policy's shadow-mode plans, sorted by policy name.
@@ -99,14 +99,15 @@ impl TargetStatus {
     }
 }
 
-/// The evaluation of a policy's shadow-mode plans (advice) for a target. Use it to decide whether the policy
-/// should be allowed to act.
+/// The statistics for the plans that a policy in shadow mode would have issued for a target. Use them to
+/// decide whether the policy should be allowed to act.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AdviceStatus {
     /// The name of the policy in shadow mode.
     pub policy: String,
-    /// The newest shadow-mode plan, if it has not been evaluated yet.
+    /// The policy's newest shadow-mode plan. Present only while it is still unknown whether the symptom ends
+    /// without that plan being applied.
     pub standing: Option<PendingAdviceStatus>,
     /// The number of shadow-mode plans after which the symptom ended without any action.
     pub needless: u32,
@@ -116,7 +117,8 @@ pub struct AdviceStatus {
     pub unknown: u32,
 }
 
-/// A shadow-mode plan (advice) that has not been evaluated yet.
+/// A plan that a policy in shadow mode would have issued, for which it is not yet known whether the symptom
+/// ends without it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "schema", schemars(rename = "StandingStatus"))]
@@ -129,7 +131,8 @@ pub struct PendingAdviceStatus {
     pub from: DesiredState,
     /// The state that the shadow-mode plan would change the target to.
     pub to: DesiredState,
-    /// The shadow-mode plan is evaluated after the first window that ends at or after this time.
+    /// The time at which the cluster checks whether the symptom ended without this shadow-mode plan. The
+    /// check uses the first window that ends at or after this time.
     pub by_ms: UnixMillis,
 }
 
@@ -190,7 +193,8 @@ pub struct ApprovalStatus {
 pub struct StopStatus {
     /// The operator's name.
     pub operator: String,
-    /// The mode that the stop imposes on the newest plan.
+    /// The mode that this stop sets for the target's newest plan, which determines whether agents keep that
+    /// plan in place or roll it back.
     pub mode: Mode,
     /// The identifier of the operator's key.
     pub keyid: KeyId,

@@ -36,8 +36,8 @@ pub struct Vital {
     pub peer: Option<ReplicaIndex>,
     /// The current value, which is the median of the last six windows.
     pub now: i64,
-    /// The baseline, which is the median of the older half of up to two days of history. Absent until there
-    /// is enough history.
+    /// The baseline value of the measurement. The replica keeps up to two days of history, and this is the
+    /// median of the older half. Absent until there is enough history.
     pub usual: Option<i64>,
     /// A warning for operators. Absent while the value is healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]

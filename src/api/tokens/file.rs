@@ -61,7 +61,7 @@ pub enum TokenFileError {
         name: TokenName,
     },
     /// The file has reached the maximum number of tokens.
-    #[error("{} has reached the limit of {MAX_TOKENS} tokens: revoke some", .0.display())]
+    #[error("{} has reached the limit of {MAX_TOKENS} tokens: revoke unused tokens with `quorate token revoke`", .0.display())]
     TooMany(PathBuf),
     /// No token has this name.
     #[error("{} has no token called {name}", path.display())]

@@ -39,7 +39,8 @@ use quorate_types::UnixMillis;
 /// The authorization that a path requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PathAccess {
-    /// No token is needed. Process supervisors have none, and the responses contain nothing sensitive.
+    /// The path needs no token, as for a health check. Process supervisors have no token, and the responses
+    /// contain nothing sensitive.
     Open,
     /// An `ingest` token is needed. Rejections use the error format of the telemetry protocol.
     Telemetry(IngestProtocol),

@@ -8,7 +8,7 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 
 use quorate_types::Digest;
 
-/// Lets secret scanners find a token that was pasted somewhere by mistake.
+/// The prefix of every token. It lets secret scanners find a token that was pasted somewhere by mistake.
 const PREFIX: &str = "quorate_";
 
 /// A secret bearer token.

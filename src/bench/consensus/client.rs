@@ -26,7 +26,7 @@ pub(super) struct BenchClient {
     measuring: bool,
 }
 
-/// The phase that the client has just entered.
+/// The benchmark phase that the client has just entered: the start or the end of the measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ClientPhase {
     Measuring,
@@ -106,7 +106,8 @@ impl BenchClient {
         self.started_at + warm_up + measure
     }
 
-    /// Starts the measurement, or finishes it if it is running.
+    /// Ends the warm-up and starts the measurement. If the measurement is already running, finishes it
+    /// instead.
     pub(super) fn advance_phase(&mut self) -> ClientPhase {
         if self.measuring {
             return ClientPhase::Measured(std::mem::take(&mut self.measured).quantiles());

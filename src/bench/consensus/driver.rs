@@ -22,7 +22,8 @@ use quorate_types::Protocol;
 
 const LOG_TARGET: &str = "quorate::bench::consensus::driver";
 
-/// The warm-up time before measuring, in which connections, caches and the journal's first segment settle.
+/// The warm-up time before measuring. It lets connections, caches and the journal's first segment reach a
+/// steady state.
 const WARM_UP: Duration = Duration::from_secs(2);
 
 /// The timeout for a replica's response, in addition to the duration of the load.
@@ -157,7 +158,7 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A snapshot of all counters.
+/// A snapshot of the benchmark replicas' counters at one point in time.
 struct CounterSnapshot {
     at: Instant,
     /// The counters of the replica that runs the client.

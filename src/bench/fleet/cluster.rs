@@ -23,14 +23,15 @@ use quorate_types::{Digest, Millis, UnixMillis, WindowIndex};
 /// The default window length.
 pub(super) const WINDOW: Millis = Millis::from_secs(10);
 
-/// The part of a window over which its requests are spread.
+/// The duration over which the benchmark spreads the telemetry requests of one window.
 const POSTING_PERIOD: Millis = Millis::from_secs(5);
 
 pub(super) fn parameters() -> Parameters {
     Parameters::defaults_for_rules(Rules::NEWEST, WINDOW)
 }
 
-/// Returns the time at which the reports for a window are due. The window cannot be final before then.
+/// Returns the time at which the replicas are due to report this window. The cluster cannot close the window
+/// earlier.
 pub(super) fn reports_due_at(window: WindowIndex) -> UnixMillis {
     window.close(WINDOW).plus(parameters().grace)
 }
@@ -45,7 +46,7 @@ pub(super) struct FleetCluster {
 /// The events received from the replicas, with their arrival times.
 #[derive(Debug, Default)]
 pub(super) struct FleetEvents {
-    /// The number of series in each confirmed window.
+    /// The number of series in each window that closed with enough reports.
     pub(super) series: BTreeMap<WindowIndex, usize>,
     /// When each plan was first certified.
     pub(super) certified: BTreeMap<Digest, UnixMillis>,
@@ -100,7 +101,8 @@ impl FleetCluster {
         measured
     }
 
-    /// Returns the next window, which is the first that all replicas see in full.
+    /// Returns the next window to start. It is the first one for which all replicas can receive complete
+    /// telemetry.
     pub(super) fn next_window() -> WindowIndex {
         WindowIndex::containing(wall_clock(), WINDOW).next()
     }
@@ -117,7 +119,7 @@ impl FleetCluster {
         }
     }
 
-    /// Posts all bodies to the relay in the first half of a window.
+    /// Posts all telemetry request bodies to the relay, spread over the first half of a window.
     pub(super) async fn post(
         &mut self,
         bodies: &mut RequestBodies,

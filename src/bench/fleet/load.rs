@@ -10,7 +10,7 @@ use opentelemetry_proto::tonic::metrics::v1::{
 use crate::ingest::{POINTS_PER_REQUEST, RequestBodies, TIME_PLACEHOLDER, attribute, build_airflow_request};
 use quorate_types::{Digest, PublicKey};
 
-/// A backlog that triggers no policy.
+/// A backlog value that is too low to trigger any policy.
 pub(super) const LOW_BACKLOG: i64 = 1;
 
 /// A backlog that makes the policy add a slot to the pool.
@@ -19,8 +19,8 @@ pub(crate) const HIGH_BACKLOG: i64 = 100;
 /// The numbers of targets and policies in a fleet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FleetShape {
-    /// The number of targets that have an instance of each policy. They are named `bench/pool/p00000` and so
-    /// on.
+    /// The number of pool targets, to each of which every policy template applies. They are named
+    /// `bench/pool/p00000` and so on.
     pub(super) pools: usize,
     /// The number of targets without any policy.
     pub(super) spare: usize,
@@ -78,7 +78,8 @@ pub(super) fn pool_name(pool: usize) -> String {
     format!("p{pool:05}")
 }
 
-/// Returns requests with `queues` series for each of these pools, all with the value `backlog`.
+/// Returns OTLP requests that contain `queues` backlog series for each of these pools. Every series has the
+/// value `backlog`.
 pub(crate) fn backlog_requests(
     pools: impl Iterator<Item = usize>,
     queues: usize,

@@ -28,7 +28,8 @@ use crate::{UsageError, ingest::IngestBenchError};
 use quorate_config::key_file::KeyFileError;
 use quorate_dev::DevError;
 
-/// One in this many targets needs a plan in the same window, so that every shard has some plans.
+/// The number of targets per plan in the scenario that issues many plans in one window. With 5, every fifth
+/// target gets a plan, so every shard has some plans.
 const TARGETS_PER_PLAN: usize = 5;
 
 /// A scenario, which produces one row of the results table.
@@ -40,10 +41,10 @@ pub enum FleetScenario {
     Series,
     /// A fifth of the targets need a plan in one window
     Plans,
-    /// CPU time with twice as many series, targets, plans or policy instances; also runs `rest`, `series` and
-    /// `plans`
+    /// How CPU time grows when the series, targets, plans or policies are doubled; also runs `rest`, `series`
+    /// and `plans`
     Twice,
-    /// One agent applies one plan to each target, in a fleet a fifth of the size
+    /// One agent applies a plan to each of its targets, using a fifth as many targets as the other scenarios
     Agent,
     /// Database growth with two reported series per target
     Postgres,
@@ -60,7 +61,7 @@ pub struct FleetBenchConfig {
     pub base_port: u16,
     /// The first of the relays' ports.
     pub otlp_port: u16,
-    /// The number of targets, each with an instance of one policy.
+    /// The number of targets. One policy template generates a policy for each of them.
     pub targets: usize,
     /// The number of windows over which a steady-state cost is measured.
     pub windows: u16,
@@ -96,7 +97,8 @@ pub enum FleetBenchResults {
     Plans(PlanBurstResults),
     /// The factors by which CPU time grows when one dimension of the load doubles.
     Twice {
-        /// The factor by which CPU time grows from half of the `series` scenario's load to its full load.
+        /// The CPU time with the `series` scenario's full load, divided by the CPU time with half of that
+        /// load.
         series: f64,
         /// The factor by which an idle cluster's CPU time grows with twice the targets and the same number of
         /// policy instances.
@@ -130,7 +132,8 @@ pub enum FleetError {
     Telemetry(#[from] IngestBenchError),
     /// The replicas fell behind, so they did not do the work that was to be measured.
     #[error(
-        "a window did not close in time with its {series} series; use a release build on a quiet machine, or fewer --targets"
+        "the replicas fell behind and did not finish a window of {series} series in time; use a \
+             release build on a quiet machine, or fewer --targets"
     )]
     Behind {
         /// The number of series that the window should have had.
@@ -219,7 +222,7 @@ impl fmt::Display for FleetBenchResults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (what, measured) = match self {
             Self::Rest { targets, cost } => {
-                (format!("idle, {targets} targets and instances"), cost.to_string())
+                (format!("idle, {targets} targets with one policy each"), cost.to_string())
             }
             Self::Series { posted, named, cost } => {
                 (format!("{posted} series per window, {named} selected"), cost.to_string())
@@ -234,7 +237,8 @@ impl fmt::Display for FleetBenchResults {
             Self::Twice { series, targets, plans, instances } => (
                 "CPU time at twice the load".to_owned(),
                 format!(
-                    "series x{series:.2}, targets x{targets:.2}, plans x{plans:.2}, instances x{instances:.2}"
+                    "x{series:.2} for twice the series, x{targets:.2} for twice the targets, \
+                         x{plans:.2} for twice the plans, x{instances:.2} for twice the policy instances"
                 ),
             ),
             Self::Agent(cost) => (format!("one agent, {} targets", cost.targets), cost.to_string()),

@@ -22,7 +22,8 @@ use quorate_types::{Millis, WindowIndex};
 
 const QUEUES: usize = 2;
 
-/// The time after the end of a window within which it must be stored.
+/// The maximum time after the end of a window that the benchmark waits for the window to be stored in
+/// Postgres.
 const STORE_TIMEOUT: Millis = Millis::from_secs(60);
 
 /// The query for the database size. It excludes `heads`, which has a separate budget and does not grow over
@@ -36,7 +37,7 @@ const SIZE_QUERY: &str = "
 pub struct DatabaseGrowth {
     /// The number of series in each window.
     pub series: usize,
-    /// The bytes that one day of such windows needs, excluding heads.
+    /// The database growth in bytes per day at this number of series, excluding the `heads` table.
     pub bytes_per_day: i64,
     /// The default of `database_max_gb`, in bytes.
     pub most_bytes: i64,
@@ -84,6 +85,6 @@ pub(super) async fn measure_growth(setting: &FleetBenchConfig) -> Result<Databas
 impl fmt::Display for DatabaseGrowth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (per_day, most) = (self.bytes_per_day / 1_000_000, self.most_bytes / 1_000_000_000);
-        write!(f, "{per_day} MB per day; the oldest day is dropped before the database reaches {most} GB")
+        write!(f, "{per_day} MB per day; the oldest day of data is dropped before the database reaches {most} GB")
     }
 }

@@ -17,7 +17,7 @@ use crate::{
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Millis, UnixMillis, WindowIndex};
 
-/// The number of unselected series that are posted for each series that a policy selects.
+/// The number of series that no policy reads, posted for each series that a policy does read.
 const UNSELECTED_PER_SELECTED: usize = 9;
 
 /// A replica's resource usage over a number of whole windows.
@@ -95,8 +95,8 @@ pub(super) async fn measure_steady_state(
     .await
 }
 
-/// The results of issuing many plans in one window. Times are measured from when the window's reports were
-/// due, which is before the window is final.
+/// The results of issuing many plans in one window. All times are measured from the moment at which the
+/// replicas were due to report that window, so they include the time to close it.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct PlanBurstResults {
     /// The number of targets that needed a plan.

@@ -62,8 +62,8 @@ pub struct DraftArgs {
     /// The policy file with the timing parameters, targets and initial policies; see `quorate config example`
     #[arg(long, value_name = "FILE")]
     policy: Option<PathBuf>,
-    /// The public key of the agent for a target that has none in the policy file; repeat for each target, or
-    /// match several with `*`
+    /// The agent's public key for a target that has no agent key in the policy file; repeat for each target,
+    /// or match several targets with `*`
     #[arg(long, value_name = "TARGET=KEY.pub", requires = "policy", value_parser = parse_name_and_file)]
     agent: Vec<(String, PathBuf)>,
 }
@@ -167,7 +167,7 @@ struct DraftWrittenEvent {
     /// Whether this is a draft of the next root for a cluster that is already running.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_next: bool,
-    /// The reason why the draft cannot be signed yet. Absent if it is ready.
+    /// The reason why the draft root cannot be signed yet. Absent if it is ready to sign.
     #[serde(skip_serializing_if = "Option::is_none")]
     missing: Option<String>,
 }

@@ -78,12 +78,12 @@ pub(crate) enum MembershipCommand {
         /// The consensus protocol for the next epoch
         #[arg(long, value_name = "NAME", value_parser = protocol::name_parser())]
         protocol: Option<Protocol>,
-        /// Make this a standby root: it is signed now, but takes effect only when the cluster-wide threat
-        /// level recommends the protocol given with --protocol
+        /// Pre-sign the next root without activating it; it takes effect only when the cluster detects enough
+        /// replica misbehaviour to recommend the protocol given with --protocol
         #[arg(long, requires = "protocol")]
         standby: bool,
-        /// Move the cluster to this rules version [default: the current version; a cluster on rules 1 moves
-        /// to rules 2]
+        /// Move the cluster to this rules version [default: keep the current version, except that version 1
+        /// is upgraded to 2]
         #[arg(long, value_name = "N", conflicts_with = "standby")]
         rules: Option<u32>,
         /// Read the current root from this file and work offline [default: fetch it from the replicas]
@@ -121,7 +121,7 @@ pub(crate) enum MembershipCommand {
         #[command(flatten)]
         replicas: ReplicaQueryArgs,
     },
-    /// Sign a draft's root offline, as an owner in the current or the next epoch
+    /// Sign the next root from a draft, offline, as an owner in the current or the next epoch
     #[command(hide = true)]
     Sign {
         /// The draft file
@@ -154,8 +154,8 @@ pub(crate) enum MembershipCommand {
     Submit {
         /// The file with the signed next root
         file: PathBuf,
-        /// Move to newer rules even if active agents are too old for them; such agents may roll their plans
-        /// back
+        /// Upgrade the rules version even if some active agents do not support it; those agents might then
+        /// roll back their plans
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -163,7 +163,8 @@ pub(crate) enum MembershipCommand {
     },
 }
 
-/// Reads the draft from `file`. If the file does not exist, creates a draft without changes.
+/// Reads the draft of the next root from `file`. If the file does not exist, creates a draft with the same
+/// membership as the current epoch.
 fn read_or_create_draft(file: &Path, current: &CurrentEpoch) -> Result<Draft, Failure> {
     let draft = Draft::read(file).map_err(Failure::configuration)?;
     Ok(draft.unwrap_or_else(|| new_draft(&current.root, &current.around.addresses, current.rules)))
@@ -254,7 +255,7 @@ pub(crate) fn run(command: MembershipCommand, output: CliOutput) -> Result<ExitC
     }
 }
 
-/// Signs the root that follows the root in `after`.
+/// Adds an owner's signature to the next root. `after` is the file with the current root.
 pub(crate) fn sign(
     draft: &Path,
     after: &Path,

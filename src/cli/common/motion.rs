@@ -9,8 +9,8 @@ use crate::Failure;
 use quorate_knowledge::conduct::{Motion, OpenMotion, ReplicaSummary, comma_separated};
 use quorate_types::Digest;
 
-/// Returns the motion (a proposal that operators vote on) that was just signed if it still needs signatures,
-/// or `None` if it has passed.
+/// Looks up `motion`, a proposal that operators vote on, among the pending proposals in `open`. Returns
+/// `None` if it is no longer pending because it has passed.
 ///
 /// # Errors
 /// Returns [`Failure`] with code 4 if a motion to lift a quarantine is no longer pending but the replica's

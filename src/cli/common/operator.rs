@@ -64,22 +64,22 @@ pub(crate) struct OperatorArguments {
     /// The operator's secret key file, used to sign the request
     #[arg(long, value_name = "FILE")]
     operator_key: PathBuf,
-    /// The request counter, which prevents replays; it must exceed this key's previous counter, by at most
-    /// 2^44 [default: the Unix time in milliseconds, or the previous counter plus 1 if that is higher]
+    /// The request counter, which prevents replays; it must be higher than this key's previous counter, by no
+    /// more than 2^44 [default: the higher of the Unix time in milliseconds and the previous counter plus 1]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
     counter: Option<u64>,
     #[command(flatten)]
     replicas: ReplicaQueryArgs,
 }
 
-/// The targets of a stop or a resume.
+/// The flags that select which targets an operator stops or resumes.
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false, id = "which")]
 pub(crate) struct TargetArguments {
     /// A target's name; repeat for each target
     #[arg(long = "target", value_name = "NAME", value_parser = parse_target)]
     targets: Vec<TargetId>,
-    /// Select all targets; for `resume`, all targets that this operator may resume
+    /// Select all targets; for `resume`, select all targets that this operator is allowed to resume
     #[arg(long)]
     all: bool,
 }
@@ -144,7 +144,7 @@ impl ClusterConnection {
             .await
             .map_err(operator_client_failure)?;
         let too_old = || {
-            Failure::refused(anyhow::anyhow!("this cluster runs rules 1, which do not track replica conduct"))
+            Failure::refused(anyhow::anyhow!("this cluster runs rules version 1, which does not track replica conduct"))
                 .with_hint("start an epoch with rules 2: `quorate cluster propose --help`")
         };
         Ok((overview.ok_or_else(too_old)?, output))
@@ -372,7 +372,8 @@ fn target_mode_lines(heads: &[Certified<Head>], targets: &TargetSelection) -> Ve
     lines
 }
 
-/// The active stops, printed before a resume is signed.
+/// The operator stops that are currently in force. They are printed before the operator signs a request to
+/// resume targets.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "in_force")]
 struct ActiveStopsEvent<'a> {
@@ -455,8 +456,8 @@ impl fmt::Display for RequestCommittedEvent {
         if let Some(served_by) = root_served_by {
             write!(
                 f,
-                "\n  not pinned: the heads were verified against the root that {served_by} of {asked} \
-                 replicas serve; pin a root with --root"
+                "\n  the root is not pinned: the heads were verified against the root that {served_by} \
+                     of {asked} replicas serve; pin a root with --root"
             )?;
         }
         Ok(())

@@ -22,7 +22,8 @@ pub(crate) struct RootFiles {
     /// The pinned root, which lists the trusted replicas and owners
     #[arg(long, env = "QUORATE_ROOT", value_name = "FILE")]
     root: PathBuf,
-    /// To verify a document from another epoch: each root between the pinned one and that epoch, in any order
+    /// A root file needed to verify a document from another epoch; repeat for each root between the pinned
+    /// root and that epoch, in any order
     #[arg(long, value_name = "FILE")]
     next_root: Vec<PathBuf>,
 }
@@ -106,8 +107,8 @@ pub(crate) fn expiry_warning(root: &Root) -> Option<String> {
         .then(|| format!("the root expired at {}, and agents refuse it", Utc(root.not_after)))
 }
 
-/// Returns the reason why the replicas would refuse `next` as the successor of `before`. Only offline checks
-/// are run.
+/// Returns the reason why the replicas would reject the root `next` as the successor of the root `before`, if
+/// any. Runs only the checks that need no network access.
 pub(crate) fn predicted_refusal(before: &VerifiedRoot, next: &Root) -> Option<String> {
     let (committee, _) = next.check_as_successor(before.as_predecessor()).ok()?;
     let refusal = check_succession(before.committee(), &committee, next, Some(wall_clock())).err()?;

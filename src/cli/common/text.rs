@@ -26,7 +26,7 @@ pub(crate) const fn describe_reason(reason: PlanReason) -> &'static str {
         PlanReason::Capacity => "the load",
         PlanReason::Detector => "a detector",
         PlanReason::Expression => "an expression",
-        PlanReason::Fallback => "input that was disputed or missing for too long",
+        PlanReason::Fallback => "telemetry that was missing, or that the replicas disagreed on, for too long",
         PlanReason::Rollback => "a plan that made things worse",
     }
 }

@@ -56,8 +56,8 @@ enum PlanCommand {
     Explain {
         #[command(flatten)]
         plan: PlanInputArgs,
-        /// For policies with `for_each`, show the instances for these targets, such as 'airflow/dag/etl_*'
-        /// [default: the selected plan's target; if a cycle is selected, all instances with a finding]
+        /// Limit policies that use `for_each` to these targets, such as 'airflow/dag/etl_*' [default: the
+        /// selected plan's target, or, if a cycle is selected, every target with a finding]
         #[arg(long, value_name = "PATTERN")]
         target: Option<String>,
     },

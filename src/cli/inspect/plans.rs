@@ -126,7 +126,7 @@ fn parse_heads(url: &str, heads: Vec<Envelope>, roots: Option<&Roots>) -> Result
             .map(|certified| certified.document().clone())
             .map_err(Failure::refused),
         None => from_strict_json(envelope.unverified_body())
-            .map_err(|error| Failure::failed(anyhow::anyhow!("{url}/v1/heads: not a head: {error}"))),
+            .map_err(|error| Failure::failed(anyhow::anyhow!("{url}/v1/heads: the response is not a valid head: {error}"))),
     };
     heads.into_iter().map(head).collect()
 }

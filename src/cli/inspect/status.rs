@@ -276,7 +276,7 @@ mod tests {
             "r0       yes    9",
             "2/3",
             "r0 is not ready: 2 of at least 3 replicas are linked",
-            "alarm at r0: other_plan caused by r3, raised 1 time, most recently at 1970-01-01 \
+            "alarm at replica r0: other_plan caused by r3, raised 1 time, most recently at 1970-01-01 \
                  00:00:01.000 UTC: it signed another plan",
             "http://127.0.0.1:1: it does not answer",
             "r0: the certificate expires on 1970-01-10 00:16:40.500 UTC, in 9 days\n",
@@ -286,12 +286,13 @@ mod tests {
             "policies: 0 (df3f6198..) from the genesis\n",
             "found by scheduler-silent: absence since 1970-01-01 00:16:00.000 UTC: no activity for longer than 30 s\n",
             "target pool: plan 4 (0000000000000000), active\n",
-            "target pool: its telemetry has contradicted its agent's reports since 1970-01-01 \
-             00:00:01.000 UTC; planning is paused",
-            "policy mistyped is idle: it has not read a value yet\n",
+            "target pool: its telemetry has contradicted the state that its agent reports since \
+                 1970-01-01 00:00:01.000 UTC; planning is paused",
+            "policy mistyped is idle: the policy has not read a value yet\n",
             "plans of backlog for pool: 3 helped, 1 did not, 2 inconclusive\n",
-            "shadow-mode plans of backlog for pool: 3 slots -> 6 slots since cycle 6; not applied: 4 \
-                 regretted (the symptom persisted), 1 needless (it ended by itself), 2 unknown",
+            "shadow-mode plans of backlog for pool: proposing 3 slots -> 6 slots since cycle 6; \
+                 outcomes of unapplied plans: 4 regretted (needed, as the symptom persisted), 1 needless \
+                 (the symptom ended by itself), 2 unknown",
             "1 of 3 queried replicas are ready; the quorum is 3 of 4",
         ] {
             assert!(table.contains(part), "{part} is missing in\n{table}");

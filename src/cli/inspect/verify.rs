@@ -160,7 +160,7 @@ impl fmt::Display for VerifiedPlanReport {
                 Mode::Hold => "is on hold",
                 Mode::Revoked => "is withdrawn",
             };
-            write!(f, "\n  head {number}: the plan is the target's newest and {mode}, at {}", Utc(*time))?;
+            write!(f, "\n  head {number}: the plan is the target's newest and {mode}, as of {}", Utc(*time))?;
         }
         Ok(())
     }

@@ -158,8 +158,8 @@ pub(crate) async fn run(arguments: DrillArgs, status: CliOutput) -> Result<ExitC
     })
 }
 
-/// Extra time to wait for the drill to end, on top of its duration and `--timeout`. Agreed time advances only
-/// once per window.
+/// Extra time to wait for a drill to end, on top of its duration and `--timeout`. It is needed because the
+/// time that the replicas agree on advances only once per window.
 const DRILL_END_GRACE: Duration = Duration::from_secs(120);
 
 async fn await_report(session: &OperatorSession, request: Digest) -> Result<DrillSummary, Failure> {

@@ -129,7 +129,8 @@ async fn apply(arguments: ApplyArguments, output: CliOutput) -> Result<ExitCode,
     session.commit(wanted.request()).await.map_err(|failure| {
         if wanted.lacks_removed && failure.code() == ExitCode::Refused {
             failure
-                .with_hint("if the file adds a target that was removed earlier, upgrade the replicas first")
+                .with_hint("if the file adds a target that was removed earlier, upgrade the replicas first: they \
+                     could not report which targets were removed")
         } else {
             failure
         }
@@ -166,7 +167,8 @@ struct RequestedPolicyChange {
     /// The digest that identifies this change. Signatures for the same change have the same digest.
     digest: Digest,
     diff: PolicyDiff,
-    /// Whether the file adds targets, and the replicas could not report which of them were removed earlier.
+    /// Whether the file adds targets, and the replicas could not report which of those targets existed before
+    /// and were removed.
     lacks_removed: bool,
 }
 
@@ -249,7 +251,7 @@ impl RequestedPolicyChange {
             .filter(|coverage| !coverage.is_empty())
     }
 
-    /// Builds the request that the operator signs for this change.
+    /// Builds the request that the operator signs for this policy change.
     fn request(&self) -> OperatorAction {
         OperatorAction::ChangePolicies {
             in_force: self.in_force.policies_digest(),
@@ -263,7 +265,8 @@ impl RequestedPolicyChange {
         }
     }
 
-    /// Returns the owners whose operators must sign, and the minimum total number of owners that must sign.
+    /// Returns the owners whose approval of this change is mandatory, and the minimum total number of owners
+    /// that must approve it. An owner approves through the signature of one of its operators.
     fn required_owners(&self, owners_needed: usize) -> (BTreeSet<String>, usize) {
         let asked =
             self.targets.as_ref().map(|change| change.targets.required_owners(&self.in_force.targets));

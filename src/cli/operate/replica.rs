@@ -73,14 +73,16 @@ enum ReplicaCommand {
         #[command(flatten)]
         roots: RootFiles,
     },
-    /// Vote to change the conduct settings. Omitted settings keep their values
+    /// Vote to change how the cluster detects and responds to misbehaving replicas. Omitted settings keep
+    /// their values
     Set {
         #[command(flatten)]
         changes: SettingFlags,
         #[command(flatten)]
         operator: OperatorArguments,
     },
-    /// Vote to lift all measures against a replica, such as a quarantine, and restore its standing
+    /// Vote to lift all measures against a replica, such as a quarantine, and restore its standing (conduct
+    /// score)
     Lift(ReplicaVoteArgs),
     /// Vote for a quarantine that was proposed because of a persistent fault pattern
     Quarantine(ReplicaVoteArgs),
@@ -119,7 +121,8 @@ struct SettingFlags {
     /// How long evidence stays in a replica's conduct record [initially: 90d]
     #[arg(long, value_name = "SPAN", value_parser = parse_long_duration)]
     retention: Option<Millis>,
-    /// Whether pre-signed next roots (standby roots) may switch the consensus protocol [initially: on]
+    /// Whether the cluster may switch its consensus protocol automatically, by activating a next root that
+    /// the owners signed in advance [initially: on]
     #[arg(long)]
     switch: Option<OnOffFlag>,
     /// Minimum time between two protocol switches [initially: 1h]
@@ -186,7 +189,7 @@ async fn show(
     let ClusterConnection { client, root, .. } = &replicas;
     if root.committee().key(replica).is_none() {
         let last = root.committee().size().replicas() - 1;
-        return Err(Failure::usage(anyhow::anyhow!("{replica}: the replicas are r0 to r{last}")));
+        return Err(Failure::usage(anyhow::anyhow!("unknown replica {replica}: the replicas are r0 to r{last}")));
     }
     let case = match client.fetch_conduct_case(replica, root, progress_callback(output)).await {
         Ok(case) => case,

@@ -123,7 +123,7 @@ struct EngineConnectionArgs {
 pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let TargetsCommand::Discover(asked) = arguments.command;
     if asked.namespace.is_some() && asked.engine != EngineKind::Kubernetes {
-        return Err(Failure::usage(anyhow!("only Kubernetes has a --namespace; use --only PATTERN")));
+        return Err(Failure::usage(anyhow!("--namespace applies only to Kubernetes; for other engines, select targets with --only PATTERN")));
     }
     let before = PolicyFile::read(&asked.file).map_err(Failure::configuration)?;
     let api = asked.access.open(asked.engine).await?;
@@ -134,7 +134,7 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
             "--only must match full target names, which start with {}/ followed by the kind of target",
             asked.prefix()
         );
-        return Err(Failure::usage(error).with_hint("`quorate targets discover --help` lists the names"));
+        return Err(Failure::usage(error).with_hint("`quorate targets discover --help` lists the formats of target names"));
     }
     let file = asked.file.display().to_string();
     let mut text = text_file::read(&asked.file).context(file.clone()).map_err(Failure::configuration)?;
@@ -161,11 +161,11 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
     if after.outline() == before.outline() {
         output.human_line(format_args!("{file} needs no change"))?;
     } else if !asked.write {
-        output.human_line(format_args!("nothing was changed; --write changes {file}"))?;
+        output.human_line(format_args!("nothing was changed; pass --write to save these changes to {file}"))?;
     } else if loses_most && !asked.force {
         return Err(Failure::refused(anyhow!(
-            "nothing was written, because most of the file's targets of one kind were not found in the \
-             engine"
+            "nothing was written, because the engine no longer lists most of the file's targets of one \
+                 kind (such as pools), and they would be removed"
         ))
         .with_hint(
             "check --url and this login's permissions; if the targets really were deleted, add --force",
@@ -194,8 +194,8 @@ impl DiscoverArgs {
         self.prefix.as_ref().map_or(engine, TargetId::as_str)
     }
 
-    /// Returns whether `--only` can match a target name that starts with `start`. If it cannot, the engine is
-    /// not asked for that kind of target, so the login needs no access to it.
+    /// Returns whether an `--only` pattern can match a target name that begins with `start`. If none can,
+    /// targets of that kind are not requested from the engine, so the engine account needs no access to them.
     fn may_match(&self, start: &str) -> bool {
         self.only.iter().any(|pattern| {
             pattern.starts_with(start)
@@ -273,7 +273,7 @@ impl fmt::Display for DiscoveryReport<'_> {
         removed.iter().try_for_each(|id| writeln!(f, "- {id}"))?;
         write!(
             f,
-            "{kind}: {} to add in shadow, {} to remove, {unchanged} unchanged",
+            "{kind}: {} to add in shadow mode, {} to remove, {unchanged} unchanged",
             added.len(),
             removed.len()
         )?;

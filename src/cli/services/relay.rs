@@ -124,7 +124,7 @@ pub async fn run(arguments: RelayArgs, output: CliOutput) -> Result<ExitCode, Fa
     let mut names = BTreeSet::new();
     if let Some(twice) = arguments.replicas.iter().find(|replica| !names.insert(&replica.name)) {
         let error = anyhow::anyhow!("--to names the replica {} twice", twice.name);
-        return Err(Failure::usage(error).with_hint("name each replica once, or give each its own NAME="));
+        return Err(Failure::usage(error).with_hint("name each replica once, or give each address a different name with a NAME= prefix"));
     }
     let addresses: Vec<String> = arguments.replicas.iter().map(|replica| replica.address.clone()).collect();
     let client = arguments.reach.client(&addresses)?;
@@ -209,7 +209,8 @@ struct RelayListeningEvent {
     scheme: &'static str,
     replicas: usize,
     queue: PathBuf,
-    /// The number of requests that the previous run left queued for the replica with the largest backlog.
+    /// The number of requests that were still queued when the relay last stopped, for the replica with the
+    /// largest backlog.
     waiting: u64,
 }
 

@@ -100,8 +100,8 @@ pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Fail
     }
 }
 
-/// Returns the failure for a replica that could not start. If the reason is that the replica has left the
-/// committee, it first finishes handing over to the next committee.
+/// Returns the failure for a replica that could not start. If the replica has left the committee, this first
+/// completes its handover to the next committee.
 async fn refuse_start(
     error: ReplicaError,
     config: &ReplicaConfig,
@@ -167,8 +167,8 @@ pub(crate) fn replica_failure(error: ReplicaError) -> Failure {
             ..
         })
         | ReplicaError::Journal(_) => Failure::failed(error).with_hint(
-            "free disk space or repair the disk, then restart; no message that this replica sent \
-                 depends on the failed write",
+            "free disk space or repair the disk, then restart; a restart is safe, because no message \
+                 that this replica sent depends on the failed write",
         ),
         ReplicaError::Start(_) => Failure::refused(error).with_hint(
             "leave the journal directory unchanged and investigate the cause; a replica without its \
@@ -183,8 +183,8 @@ pub(crate) fn replica_failure(error: ReplicaError) -> Failure {
         ReplicaError::Store(StoreStartError::Refused(_)) => Failure::refused(error),
         ReplicaError::Store(StoreStartError::JournalLost { .. }) => Failure::refused(error).with_hint(
             "restore the newest journal directory if you have it; otherwise this key must not sign \
-             again and has to be replaced (docs/recovery.md). If the database is the wrong one, give \
-             this replica an empty one, which is filled from its journal",
+                 again and has to be replaced (docs/recovery.md). If the replica is connected to the wrong \
+                 database, give it an empty database, which it fills from its journal",
         ),
         ReplicaError::Random(_)
         | ReplicaError::Links(_)

@@ -65,7 +65,7 @@ pub fn run(arguments: &ConfigArgs, output: CliOutput) -> Result<ExitCode, Failur
             let report = if AgentFile::is_config_file(file) { check_agent(file)? } else { check(file)? };
             output.event(&report)?;
             if *strict && !report.warnings.is_empty() {
-                let error = anyhow::anyhow!("{} has warnings, which --strict makes errors", report.file);
+                let error = anyhow::anyhow!("{} has warnings, which --strict treats as errors", report.file);
                 return Err(Failure::configuration(error));
             }
         }
@@ -91,7 +91,7 @@ fn check(path: &Path) -> Result<ConfigCheckReport, Failure> {
     let mut warnings = CoverageReport::from_genesis(policy.outline(), None).warnings;
     if targets == 0 && policies == 0 {
         warnings
-            .push("the file has no targets and no policies; `quorate config example` prints some".to_owned());
+            .push("the file has no targets and no policies; `quorate config example` prints an example file".to_owned());
     }
     Ok(ConfigCheckReport {
         targets,
@@ -143,7 +143,7 @@ struct ConfigCheckReport {
     kind: &'static str,
     targets: usize,
     policies: usize,
-    /// All notes, followed by the warnings.
+    /// The informational notes about the file, followed by its warnings.
     notes: Vec<String>,
     warnings: Vec<String>,
 }

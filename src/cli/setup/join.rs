@@ -36,11 +36,11 @@ Examples:
 
 Exit codes: 0 success, 1 a file cannot be written, 4 the root, the draft or the key was refused.";
 
-/// Set up a replica's directory from the signed root, the draft and the replica's key
+/// Set up a replica's directory from the signed root, the cluster's draft file and the replica's key
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct JoinArgs {
-    /// The draft that the owners signed for the first root
+    /// The draft file (the list of members and settings) from which the first root was built
     #[arg(required_unless_present = "next_root")]
     draft: Option<PathBuf>,
     /// The root that adds this replica to a running cluster
@@ -74,7 +74,7 @@ pub fn run(arguments: &JoinArgs, output: CliOutput) -> Result<ExitCode, Failure>
             (_, Some(next), Some(genesis)) => JoinInputs::from_next_root(&root, next, genesis)?,
             (Some(draft), _, _) => JoinInputs::from_draft(draft, &root)?,
             (None, _, _) => {
-                return Err(Failure::usage(anyhow::anyhow!("give a draft, or --next-root and --genesis")));
+                return Err(Failure::usage(anyhow::anyhow!("give either a draft file, or both --next-root and --genesis")));
             }
         };
     let appointed = next.as_ref().unwrap_or(&root);

@@ -175,15 +175,15 @@ impl fmt::Display for RootSignatureStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { file, signed_by, needed, is_enough, is_first } = self;
         let (count, by) = (signed_by.len(), signed_by.join(", "));
-        write!(f, "{file}: signed by {count} owners ({by}); it needs {needed}")?;
+        write!(f, "{file}: signed by {count} owners ({by}); the root needs signatures from {needed}")?;
         match (is_enough, is_first) {
             (false, _) => f.write_str("\n  next: send the file to the next owner to sign"),
-            (true, true) => f.write_str("\n  next: `quorate join` at each replica"),
+            (true, true) => f.write_str("\n  next: run `quorate join` on each replica's machine"),
             (true, false) => {
                 write!(
                     f,
-                    "\n  next: `quorate cluster submit {file}`, unless its epoch has started. That \
-                     command also checks the signatures of the previous epoch's owners"
+                    "\n  next: `quorate cluster submit {file}`, unless this root's epoch has already \
+                         started. That command also checks the signatures of the previous epoch's owners"
                 )
             }
         }

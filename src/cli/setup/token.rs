@@ -154,7 +154,7 @@ fn token_file_failure(error: TokenFileError) -> Failure {
     match &error {
         TokenFileError::Unknown { .. } | TokenFileError::TooMany(_) => Failure::failed(error),
         TokenFileError::Twice { .. } => {
-            Failure::failed(error).with_hint("choose another name, or revoke that one")
+            Failure::failed(error).with_hint("choose another name, or revoke the existing token with this name")
         }
         TokenFileError::Missing(_)
         | TokenFileError::Io { .. }

@@ -55,8 +55,8 @@ const QUEUE: &str = "queue";
 /// scrapers.
 const EXPORT_INTERVALS_S: [u64; 3] = [10, 30, 60];
 
-/// The largest pool size tried in the search for a static pool in which no job waits longer than allowed. It
-/// may exceed the target's `max`.
+/// The largest pool size that `--compare` tries when it searches for a fixed-size pool in which no job waits
+/// too long. This size is allowed to exceed the target's `max`.
 const MAX_STATIC_WORKERS: u32 = 10_000;
 
 /// Test a policy against a simulated system on virtual time
@@ -158,11 +158,11 @@ pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Fail
         return run_queue(arguments, &genesis, settings, output);
     }
     if arguments.queue.arrivals.is_some() || arguments.queue.compare {
-        let what = "--arrivals and --compare are for the built-in plant: --plant queue";
+        let what = "--arrivals and --compare work only with the built-in simulated system: pass --plant queue";
         return Err(Failure::usage(anyhow::anyhow!(what)));
     }
     let mut plant = ProcessPlant::start(&arguments.plant, arguments.time_out).map_err(|error| {
-        Failure::failed(anyhow::Error::new(error).context("cannot start a shell for the plant"))
+        Failure::failed(anyhow::Error::new(error).context("cannot start a shell to run the --plant command"))
     })?;
     let stopper = plant.stop_handle();
     std::thread::spawn(move || {
@@ -299,15 +299,16 @@ fn collect_queue_result(queue: &QueuePlant, finished: &BacktestResult) -> Baseli
     }
 }
 
-/// Prints the current step if the output is a terminal, because a comparison takes minutes.
+/// Prints which part of the strategy comparison is running if the output is a terminal, because a comparison
+/// takes minutes.
 fn print_progress(rule: &str) {
     if terminal_width().is_some() {
         print_error(format_args!("... {rule}"));
     }
 }
 
-/// Prints the baseline rows of the comparison: target tracking, static pools, perfect foresight, and job time
-/// without idle time.
+/// Prints one comparison row for each baseline: target tracking, static pools, a schedule with perfect
+/// foresight, and the total job time without any idle workers.
 fn print_baseline_rows(
     world: &BaselineScenario,
     pool: &QueuePoolTarget,

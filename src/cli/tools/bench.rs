@@ -89,7 +89,8 @@ struct ConsensusArguments {
     /// Size of each command, in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 512, value_parser = clap::value_parser!(u32).range(8..=1_048_576))]
     command_bytes: u32,
-    /// Stop the last replica first, so that its turns as leader fail; needs at least four replicas
+    /// Stop the highest-numbered replica before measuring, so that its turns as leader fail; needs at least
+    /// four replicas
     #[arg(long)]
     one_down: bool,
     /// Directory for the temporary journals; put it on the disk that you want to measure
@@ -116,15 +117,18 @@ struct IngestArguments {
         value_parser = clap::value_parser!(u32).range(1..=100_000)
     )]
     rates: Vec<u32>,
-    /// Data points for each of the 20 metrics in a fixed-rate request; 1 is typical of a short-lived process
+    /// Number of data points for each of the 20 metrics in a request of the fixed-rate measurement; 1 is
+    /// typical of a short-lived process
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     rate_points: u16,
 }
 
-/// Measure the CPU time to turn OpenLineage events, sent over HTTP, into hazard series
+/// Measure the CPU time to turn OpenLineage events, sent over HTTP, into series that count races and
+/// deadlocks
 #[derive(Debug, clap::Args)]
 struct LineageArguments {
-    /// How long to send events, in seconds; it takes another 22 s until all are counted
+    /// How long to send events, in seconds; the benchmark then waits another 22 s until all events are
+    /// counted
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u16).range(1..=600))]
     seconds: u16,
     /// Maximum number of events per second
@@ -141,7 +145,7 @@ struct CycleArguments {
     /// Factor by which all default durations are shortened; 10 gives 1 s windows
     #[arg(long, value_name = "FACTOR", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=50))]
     speed: u16,
-    /// Kill the last replica first
+    /// Kill the highest-numbered replica before the measurement starts
     #[arg(long)]
     one_down: bool,
     #[command(flatten)]
@@ -392,7 +396,7 @@ impl fmt::Display for CycleReport {
         };
         writeln!(f, "{}", line("the certificate", &figures.certified))?;
         writeln!(f, "{}", line("the logged plan", &figures.logged))?;
-        write!(f, "{}", line("the agent's application", &figures.applied))
+        write!(f, "{}", line("the applied plan", &figures.applied))
     }
 }
 

@@ -35,7 +35,8 @@ which operations conflict.";
 /// The maximum size of one line, or of a file that is a single pretty-printed document.
 const MAX_DOCUMENT_BYTES: u64 = 256 * 1024 * 1024;
 
-/// The input flaws that exclude events, runs or pairs of runs from the analysis, and so may hide a hazard.
+/// The kinds of input defect that exclude events, runs or pairs of runs from the analysis, and so can hide a
+/// race or deadlock.
 const HAZARD_HIDING_FLAWS: [Flaw; 5] =
     [Flaw::BadEvent, Flaw::EndBeforeStart, Flaw::ClockOff, Flaw::ReusedRunId, Flaw::TooManyAtOnce];
 
@@ -86,14 +87,14 @@ pub fn run(arguments: &HazardsArgs, output: CliOutput) -> Result<ExitCode, Failu
         output.human_line(flawed)?;
     }
     let found = hazards.len();
-    let hint = if arguments.all { "" } else { "; --all also shows possible ones" };
+    let hint = if arguments.all { "" } else { "; --all also shows possible hazards" };
     output.human_line(format_args!(
         "events: {count}, runs: {runs}, data sets written: {datasets}, hazards: {found}{hint}"
     ))?;
     output.record(&json!({"summary": {"events": count, "runs": runs, "datasets": datasets, "hazards": found, "flaws": flaws}}))?;
     let is_incomplete = flaws.iter().any(|flawed| HAZARD_HIDING_FLAWS.contains(&flawed.flaw));
     if arguments.check && is_incomplete {
-        output.human_line("the check fails, because the input that was left out may hide a hazard")?;
+        output.human_line("the check fails, because part of the input was skipped and could contain a hazard")?;
     }
     Ok(if arguments.check && (found > 0 || is_incomplete) { ExitCode::Degraded } else { ExitCode::Done })
 }
@@ -150,7 +151,7 @@ impl LineageRecording {
                 let mut bounded = input.take(MAX_DOCUMENT_BYTES);
                 let text = text_file::read_from(&mut bounded);
                 if bounded.limit() == 0 {
-                    return Err(io::Error::other("it is UTF-16 of more than 256 MiB; save it as UTF-8"));
+                    return Err(io::Error::other("the file is UTF-16 and larger than 256 MiB; save it as UTF-8"));
                 }
                 input = Box::new(io::Cursor::new(text?));
             }

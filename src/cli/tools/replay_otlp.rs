@@ -233,7 +233,7 @@ impl Replay {
                 // Fail fast if the first request gets no response, because the endpoint is probably not
                 // running.
                 if self.summary.requests == 1 || self.unanswered >= GIVE_UP_AFTER {
-                    let next = "is `quorate dev`, a relay or a replica running there?";
+                    let next = "is `quorate dev`, a relay or a replica running at that address?";
                     return Err(Failure::failed(error).with_hint(next));
                 }
             }
@@ -266,7 +266,7 @@ struct ReplayProgress {
 
 impl fmt::Display for ReplayProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "replay: {} s of the recording, {} of {} requests", self.recorded_s, self.sent, self.of)
+        write!(f, "replay: {} s of the recording played, {} of {} requests sent", self.recorded_s, self.sent, self.of)
     }
 }
 

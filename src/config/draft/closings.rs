@@ -86,8 +86,10 @@ pub enum DraftRecoveryError {
         /// The epoch that is still open on those replicas.
         epoch: Epoch,
     },
-    /// No replica of the next committee has the latest state, so the others could not fetch it.
-    #[error("none of the replicas that have the state of height {0} takes part in the next epoch")]
+    /// No replica of the next committee has the latest state, so the next epoch could not start from that
+    /// state.
+    #[error("none of the replicas that have the state of height {0} takes part in the next epoch, so the next \
+         committee could not fetch that state; keep at least one of them in the draft")]
     NobodyStays(Height),
 }
 

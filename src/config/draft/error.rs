@@ -70,13 +70,14 @@ pub enum DraftError {
         /// The name of the entry.
         name: String,
     },
-    /// The rules number is invalid or belongs to a later version of quorate.
+    /// The rules version is invalid, or needs a later release of quorate.
     #[error("rules = {0}: this version of quorate supports rules 1 to {newest}", newest = Rules::NEWEST.number())]
     Rules(u32),
     /// The number of replicas or owners is not supported.
     #[error(transparent)]
     Size(#[from] CommitteeSizeError),
-    /// A `[[closed]]` entry was not signed by its replica in this epoch.
+    /// A `[[closed]]` entry, a replica's statement that it has closed the epoch, was not signed by that
+    /// replica in this epoch.
     #[error(
         "the [[closed]] entry of {replica} does not prove that it has closed epoch {epoch}: its \
          operator must close the epoch again"

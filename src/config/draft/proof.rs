@@ -7,8 +7,8 @@ use quorate_types::{Digest, PublicKey, Signature, pae};
 /// The payload type that provides domain separation for proofs of possession.
 const PROOF_TYPE: &str = "application/vnd.quorate.draft.v1+text";
 
-/// Returns the bytes that a key signs. Names contain no newlines, so different entries always have different
-/// bytes.
+/// Returns the bytes that a key signs to prove possession of its secret key in a draft entry. Names contain
+/// no newlines, so different entries always have different bytes.
 pub(super) fn proof_payload(party: &str, role: KeyRole, name: &str, key: Digest) -> Vec<u8> {
     pae(PROOF_TYPE, format!("{party}\n{role}\n{name}\n{key}").as_bytes())
 }

@@ -35,7 +35,8 @@ impl Draft {
         }
         if !self.parameters()?.is_empty() {
             return Err(missing_part_error(
-                "a first root takes window, series_limit and checkpoint_interval from the policy file",
+                "a first root takes window, series_limit and checkpoint_interval from the policy file; \
+                     set them there, not at the top of the draft",
             ));
         }
         let DraftMembers { owners, mut replicas, operators } = self.members(None)?;
@@ -113,8 +114,8 @@ impl Draft {
         Ok(self.owners_needed.unwrap_or_else(|| Self::default_threshold(owners.len())))
     }
 
-    /// Returns the keys of all parties. Each key needs a valid proof unless the current root lists it in the
-    /// same role.
+    /// Returns the owner, replica and operator keys that the draft lists. Each key needs a valid proof of
+    /// possession, unless the current root already lists it in the same role.
     fn members(&self, in_force: Option<&Root>) -> Result<DraftMembers, DraftError> {
         let (mut owners, mut replicas, mut operators) = (Vec::new(), Vec::new(), Vec::new());
         let proven = |party: &str, role, entry: &DraftKey| verify_entry(party, role, entry, in_force);

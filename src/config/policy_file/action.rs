@@ -78,8 +78,8 @@ pub(super) fn check_then(
     })
 }
 
-/// The default expiry of a plan: about the time that an operator may need to notice it. A plan that has not
-/// been applied by then is no longer wanted.
+/// The default time after which a plan expires: about as long as an operator may need to notice the plan. A
+/// plan that has not been applied by then is out of date.
 const DEFAULT_EXPIRY: Millis = Millis::from_secs(15 * 60);
 
 /// Looks up a target by ID in the sorted list of targets.
@@ -158,13 +158,13 @@ fn change_error(change: ActionKind, then: &ThenText, id: &TargetId, kind: &Targe
             Some(format!("{id} is a pool: use `add_slots` or `set_slots`"))
         }
         (ActionKind::AddSlots(0), TargetKind::Pool { .. } | TargetKind::Number { .. }) => {
-            Some("adding 0 changes nothing".to_owned())
+            Some("adding 0 changes nothing; use a positive or negative amount".to_owned())
         }
         (
             ActionKind::AddSlots(amount),
             TargetKind::Pool { max_step, .. } | TargetKind::Number { max_step, .. },
         ) if amount.unsigned_abs() > *max_step => {
-            Some(format!("one plan may change {id} by at most {max_step}"))
+            Some(format!("one plan may change {id} by at most {max_step} (the target's `max_step`)"))
         }
         (
             ActionKind::SetSlots(value),

@@ -49,8 +49,8 @@ fn controls_note(name: &str, action: &PolicyAction) -> Option<String> {
     }
 }
 
-/// Returns a warning if the policy would roll back the slots that it added when the load keeps growing,
-/// because a growing load counts as a worse outcome.
+/// Returns a warning if the policy would roll back the pool slots that it added whenever the load keeps
+/// growing. This happens when the policy counts a growing load as a worse outcome of its plan.
 fn rollback_note(policy: &Policy, action: &PolicyAction) -> Option<String> {
     let adds = matches!(action.change, ActionKind::AddSlots(more) if more > 0);
     let is_load = matches!(policy.condition, Condition::Threshold { side: ThresholdSide::Above, .. })
@@ -66,8 +66,8 @@ fn rollback_note(policy: &Policy, action: &PolicyAction) -> Option<String> {
     })
 }
 
-/// Warns about oscillation. If another policy makes the work cheaper, a capacity model sees less load and
-/// removes slots, and then the load returns.
+/// Returns a warning if two policies could oscillate: one makes the work cheaper, so the other's capacity
+/// model sees less load and removes pool slots, and then the load returns.
 fn oscillation_note(policy: &Policy, action: &PolicyAction, all: &[Policy]) -> Option<String> {
     let is_model = matches!(policy.condition, Condition::Capacity(_));
     if !is_model || action.controls.down.way == DirectionState::Paused {

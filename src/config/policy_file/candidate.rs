@@ -16,7 +16,8 @@ const INVALID_NAME_REASON: &str =
     "not added, because its name is empty, has control characters or is longer than 255 bytes";
 const DUPLICATE_ID_REASON: &str = "not added, because another target already has this `id`";
 const INVALID_SIZE_REASON: &str =
-    "not added, because its size conflicts with the `min`, `max` or `max_step` of its table";
+    "not added, because its size conflicts with the `min`, `max` or `max_step` of the [[target]] table \
+         that it would join";
 const INCOMPATIBLE_TEMPLATE_REASON: &str = "not added, because a policy with `for_each` would be invalid with this target's name or limits; \
      change the policy, or list the target in the policy's `except`";
 
@@ -27,20 +28,22 @@ pub(super) struct TargetCandidate {
     pub(super) labels: TargetLabels,
     /// The item's size, if it is a pool.
     pub(super) slots: Option<u32>,
-    /// Whether the item's ID differs from its name in the engine, because that name is not a valid `id`.
+    /// Whether the target ID differs from the resource's name in the engine, because that name is not a valid
+    /// ID.
     pub(super) is_renamed: bool,
 }
 
-/// Checks discovered items against the parts of a policy file that a new row must be compatible with.
+/// Checks whether resources discovered in an engine can be added to a policy file as targets without making
+/// the file invalid.
 pub(super) struct CandidateValidator<'a> {
     outline: &'a Genesis,
     /// The `[[target]]` table to which discovered targets are added as rows.
     table: TargetTableText,
     policies: Vec<Policy>,
-    /// The targets that policies refer to by name. Checking against only these keeps the cost per item
-    /// independent of the fleet size.
+    /// The targets that policies refer to by name. A discovered resource is checked against only these, so
+    /// the cost of a check does not depend on the total number of targets.
     named: Vec<Target>,
-    /// A placeholder agent key. No limit depends on the agent.
+    /// A placeholder agent key. Validation does not depend on its value.
     agent: PublicKey,
 }
 
@@ -55,7 +58,8 @@ impl<'a> CandidateValidator<'a> {
         Self { outline, table: TargetTableText { each: None, ..table }, policies, named, agent }
     }
 
-    /// Returns why the item cannot be added, if it cannot.
+    /// Returns the reason why a discovered resource cannot be added as a target, or `None` if it can be
+    /// added.
     pub(super) fn rejection_reason(&self, candidate: TargetCandidate) -> Option<&'static str> {
         let TargetCandidate { id, labels: mut own, slots, is_renamed } = candidate;
         if check_labels(&own).is_err() {

@@ -14,8 +14,9 @@ use quorate_documents::{
 use quorate_runtime::config_file::{ConfigError, ConfigText};
 use quorate_types::Quantity;
 
-/// The maximum number of windows that a conservation check in a policy file may sum: one hour of 10 s
-/// windows. A genesis allows more, because scaling it for a replay rounds durations.
+/// The maximum number of windows over which a conservation check (inflow minus outflow must match the change
+/// in stock) in a policy file may sum: one hour of 10 s windows. A genesis allows more windows, because
+/// durations are rounded when they are scaled for a replay.
 const MAX_SUMMED_WINDOWS: u64 = 360;
 
 impl ConservationText {
@@ -35,7 +36,7 @@ impl ConservationText {
         }
         let over = self.over.get_ref().0;
         if !(parameters.window..=parameters.window.times(MAX_SUMMED_WINDOWS)).contains(&over) {
-            let message = format!("over must be 1 to {MAX_SUMMED_WINDOWS} windows");
+            let message = format!("`over` must be a duration of 1 to {MAX_SUMMED_WINDOWS} windows");
             return Err(source.error(self.over.span(), message));
         }
         Ok(Policy {

@@ -98,7 +98,7 @@ fn check_step(
     let Some(own) = &then.max_step else { return Ok(()) };
     let most = *own.get_ref();
     if !(1..=allowed).contains(&most) {
-        let message = format!("max_step must be from 1 to the target's max_step ({allowed})");
+        let message = format!("the policy's max_step must be from 1 to the target's max_step ({allowed})");
         return Err(source.error(own.span(), message));
     }
     if let ActionKind::AddSlots(slots) = change
@@ -118,8 +118,8 @@ fn check_dead_band(
     let slots = *given.get_ref();
     if !(1..=most).contains(&slots) {
         let message = format!(
-            "a dead band must be from 1 to the largest step ({most}), or else the policy could never \
-                 create a plan"
+            "a dead band (the smallest change that is worth a plan) must be from 1 to the largest step \
+                 ({most}), or else the policy could never create a plan"
         );
         return Err(source.error(given.span(), message));
     }
@@ -129,8 +129,8 @@ fn check_dead_band(
 fn check_per_hour(given: Option<&Spanned<u32>>, source: ConfigText<'_>) -> Result<Option<u32>, ConfigError> {
     match given.map(|given| (*given.get_ref(), given.span())) {
         Some((0, index)) => {
-            let message = "a limit per hour must be at least 1; to pause a policy, set `mode = \"shadow\"` or \
-                 `up = false`";
+            let message = "a limit on plans per hour must be at least 1; to pause a policy, set `mode = \"shadow\"` \
+                 or `up = false`";
             Err(source.error(index, message))
         }
         Some((most, _)) => Ok(Some(most)),

@@ -16,7 +16,8 @@ use quorate_documents::genesis::format_truncated_names;
 use quorate_runtime::config_file::{ConfigError, ConfigText, did_you_mean};
 use quorate_types::TargetId;
 
-/// The keys that a row may have in addition to the placeholders in its table's `id`.
+/// The keys that a row of a `[[target]]` table's `each` list may have, in addition to the `{label}`
+/// placeholders in the table's `id`.
 pub(crate) const ROW_KEYS: [&str; 12] = [
     "id",
     "mode",
@@ -86,7 +87,7 @@ fn check_rows(
     Err(source.error(span.clone(), format!("{count} of the table's {all} targets ({names}): {why}")))
 }
 
-/// One key and its value in a row.
+/// One key and its value in a row of a `[[target]]` table's `each` list.
 struct RowEntry<'a> {
     key: &'a Spanned<String>,
     value: &'a toml::Value,
@@ -113,7 +114,8 @@ impl TargetTableText {
         self.id.get_ref().split('{').skip(1).filter_map(|part| Some(part.split_once('}')?.0))
     }
 
-    /// Returns a copy of the table with the row's values applied.
+    /// Returns a copy of this `[[target]]` table in which the values from one row of its `each` list are
+    /// applied.
     fn apply_row(&self, row: &Spanned<RowText>, source: ConfigText<'_>) -> Result<Self, ConfigError> {
         let mut own = self.clone();
         for (key, value) in row.get_ref() {

@@ -32,7 +32,8 @@ const MAX_NESTING: usize = 16;
 /// pages use no memory.
 const STACK_BYTES: usize = 64 * 1024 * 1024;
 
-/// A validated condition with its first input and the file offset of each expression step.
+/// A validated policy condition, with the first series that it reads and the file offset of each evaluation
+/// step of its expression.
 pub(super) struct ParsedCondition {
     pub(super) indicator: Indicator,
     pub(super) condition: Condition,
@@ -114,9 +115,9 @@ pub(super) fn parse_formula(text: &str, input: &str) -> Option<Expression> {
         .filter(|rule| rule.referenced_policies().next().is_none())
 }
 
-/// Returns a placeholder indicator for an expression without inputs. Once all policies are parsed,
-/// [`resolve_policy_references`] replaces it with the indicator of the first policy that the expression
-/// refers to.
+/// Returns a placeholder indicator (the series and statistic that a policy reads) for an expression without
+/// inputs. Once all policies are parsed, [`resolve_policy_references`] replaces it with the indicator of the
+/// first policy that the expression refers to.
 fn placeholder_indicator() -> Indicator {
     let selector = Selector { source: None, name: String::new(), attributes: Default::default() };
     Indicator { selector, statistic: Statistic::Last, combine: SeriesAggregation::Sum }
@@ -128,8 +129,8 @@ fn check_input(input: InputText, source: ConfigText<'_>) -> Result<Indicator, Co
     Ok(Indicator { selector, statistic, combine })
 }
 
-/// Resolves the `found()` references of all expressions, after all policies have been parsed. `indices` holds
-/// the file offsets of each policy's steps.
+/// Resolves the `found()` calls, with which expressions refer to other policies, after all policies have been
+/// parsed. `indices` holds the file offsets of the evaluation steps of each policy's expression.
 pub(super) fn resolve_policy_references(
     policies: &mut [Policy],
     indices: &[Vec<usize>],
@@ -307,7 +308,7 @@ impl ExpressionCompiler<'_> {
             names.push(name.to_owned());
             names.len() - 1
         });
-        let index = u8::try_from(index).map_err(|_| ExpressionParseError::new(at, "too many inputs"))?;
+        let index = u8::try_from(index).map_err(|_| ExpressionParseError::new(at, "the expression has too many inputs"))?;
         self.push(ExpressionStep::Input(index), at);
         Ok(())
     }
@@ -412,7 +413,7 @@ impl ExpressionCompiler<'_> {
         let [IdedExpr { expr: Expr::Literal(LiteralValue::String(policy)), .. }] = operands else {
             return Err(ExpressionParseError::new(
                 at,
-                "found takes the name of one policy, in quotes: found('backlog')",
+                "found() takes the name of one policy, in quotes: found('backlog')",
             ));
         };
         self.push(ExpressionStep::Found(policy.inner().to_owned()), at);

@@ -18,8 +18,8 @@ pub(super) fn check_fallback(
     if after.get_ref().0 == Millis::ZERO {
         return Err(source.error(
             after.span(),
-            "`after` must be more than 0, so that a single disputed window does not trigger the \
-                 fallback",
+            "`after` must be more than 0, so that a single window in which the replicas disagree does \
+                 not trigger the fallback",
         ));
     }
     let is_number = matches!(kind, TargetKind::Number { .. });

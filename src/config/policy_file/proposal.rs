@@ -100,7 +100,8 @@ impl EngineListing {
         })
     }
 
-    /// Returns the key and value of the metric label, unless the target's name already ends in that value.
+    /// Returns the label (key and value) that holds a target's name in the engine's metrics. Returns `None`
+    /// if no label is needed, because the target's ID already ends in that name.
     fn needed_label(&self, id: &TargetId, values: &[String]) -> Option<(&'static str, String)> {
         let label = self.metric_label?;
         let value = (label.value)(values.last()?);
@@ -136,8 +137,9 @@ impl EngineListing {
         *table.id.get_ref() == self.id_pattern() && (is_open || runs)
     }
 
-    /// Compares the listing with a policy file and proposes edits for the targets that are `in_scope`. If a
-    /// new table is added, it also gets `more_keys`.
+    /// Compares the engine's resources with a policy file, and proposes adding and removing the targets for
+    /// which `in_scope` is true. If a new `[[target]]` table is added, the keys in `more_keys` are written
+    /// into it.
     #[doc(hidden)]
     pub fn propose(
         &self,
@@ -172,7 +174,8 @@ impl EngineListing {
                     proposal.unchanged += 1;
                 }
                 _ if named.contains(&target.id) => {
-                    keep("no longer exists in the engine, but a policy refers to it; remove both by hand");
+                    keep("no longer exists in the engine, but a policy refers to it; remove the target and \
+                         that policy by hand");
                 }
                 None => keep(
                     "no longer exists in the engine, but it is defined in a separate table; remove that \
@@ -222,7 +225,8 @@ impl EngineListing {
         TargetCandidate { id: id.clone(), labels, slots, is_renamed: id.as_str() != self.name(values) }
     }
 
-    /// Returns the first table that can take the new rows, or else a new table of this kind.
+    /// Returns the first `[[target]]` table to which discovered targets can be added. If there is none,
+    /// returns a new table for this kind of target.
     fn find_destination_table(&self, source: ConfigText<'_>, kind: &str) -> Result<Destination, ConfigError> {
         for table in source.parse::<PolicyFileText>()?.target {
             let table = table.into_inner();

@@ -33,7 +33,8 @@ pub(super) struct FileTarget {
     pub(super) mode: PolicyMode,
     /// The index of the `[[target]]` table that defines the target.
     pub(super) table: usize,
-    /// The location of the target's row, if its table has `each`.
+    /// The location in the file of the row that defines the target, if its `[[target]]` table lists several
+    /// targets under `each`.
     pub(super) row: Option<Range<usize>>,
 }
 
@@ -44,7 +45,8 @@ impl FileTarget {
     }
 }
 
-/// Validates a pool, or a number if the table has a `unit`.
+/// Validates the settings of a numeric target. It is a `number` target if the settings have a `unit`, and a
+/// `pool` otherwise.
 fn check_amount(text: &Spanned<AmountText>, source: ConfigText<'_>) -> Result<TargetKind, ConfigError> {
     let AmountText { unit, initial, min, max, max_step } = text.get_ref();
     let initial = initial.ok_or_else(|| source.error(text.span(), "missing field `initial`"))?;
@@ -70,7 +72,8 @@ impl TargetTableText {
         let pool = self.pool.as_ref().map(|pool| match pool.get_ref().unit {
             None => Ok((check_amount(pool, source)?, pool.span())),
             Some(_) => {
-                Err(source.error(pool.span(), "a pool counts slots and has no `unit`; use `number` instead"))
+                Err(source.error(pool.span(), "a pool counts slots and has no `unit`; remove `unit`, or declare the target with \
+                     `number` instead of `pool`"))
             }
         });
         let switch = self.switch.as_ref().map(|switch| {

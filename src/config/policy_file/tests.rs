@@ -160,8 +160,8 @@ fn a_conservation_check_is_a_policy_without_an_action_over_one_source() {
             "unknown field `source`, expected `name` or `attributes`",
         ),
         ("1.5", "-1", (7, 13), "tolerance must not be below zero"),
-        ("\"1m\"", "\"9s\"", (8, 8), "over must be 1 to 360 windows"),
-        ("\"1m\"", "\"61m\"", (8, 8), "over must be 1 to 360 windows"),
+        ("\"1m\"", "\"9s\"", (8, 8), "`over` must be a duration of 1 to 360 windows"),
+        ("\"1m\"", "\"61m\"", (8, 8), "`over` must be a duration of 1 to 360 windows"),
         ("\"adds-up\"", "\"adds up\"", (2, 8), "a policy name must have 1 to 64 characters"),
     ];
     for (part, instead, position, message) in rows {
@@ -289,7 +289,7 @@ fn errors_are_reported_with_their_location() {
         ("target = \"pool\"", "target = \"switch\"", (21, 41), "switch is a switch: use"),
         ("add_slots = 3", "pause = true", (21, 35), "pool is a pool: use"),
         ("add_slots = 3", "pause = false", (21, 35), "omit it instead of setting it to false"),
-        ("add_slots = 3", "add_slots = 0", (21, 39), "adding 0 changes nothing"),
+        ("add_slots = 3", "add_slots = 0", (21, 39), "adds 0, which changes nothing"),
         ("add_slots = 3", "add_slots = -4", (21, 39), "one plan may change pool by at most 3"),
         ("add_slots = 3", "set_slots = 13", (21, 39), "the value of pool must be from 2 to 12"),
         ("add_slots = 3, ", "", (21, 8), "an action needs exactly one of"),
@@ -476,7 +476,7 @@ fn scale_and_a_capacity_model_require_each_other() {
     let other = VALID_FILE.replace("add_slots = 3", "scale = true");
     let error =
         PolicyFile::parse("bad.toml", &other).expect_err("a threshold does not determine a slot count");
-    assert!(error.message().contains("scale needs a capacity model"), "{error}");
+    assert!(error.message().contains("the `scale` action needs a capacity model"), "{error}");
 }
 
 #[test]
@@ -581,11 +581,11 @@ fn invalid_controls_are_rejected_at_their_line() {
             ", down_after_up = \"1m\"",
             "`down_after_up` applies only to pools and numbers, and switch is neither",
         ),
-        (then, ", dead_band = 4", "a dead band must be from 1 to the largest step (3)"),
-        (then, ", up_dead_band = 4", "a dead band must be from 1 to the largest step (3)"),
-        (then, ", dead_band = 0", "a dead band must be from 1 to the largest step (3)"),
-        (then, ", plans_per_hour = 0", "a limit per hour must be at least 1"),
-        (then, ", up_per_hour = 0", "a limit per hour must be at least 1"),
+        (then, ", dead_band = 4", "a dead band (the smallest change that is worth a plan) must be from 1 to the largest step (3)"),
+        (then, ", up_dead_band = 4", "a dead band (the smallest change that is worth a plan) must be from 1 to the largest step (3)"),
+        (then, ", dead_band = 0", "a dead band (the smallest change that is worth a plan) must be from 1 to the largest step (3)"),
+        (then, ", plans_per_hour = 0", "a limit on plans per hour must be at least 1"),
+        (then, ", up_per_hour = 0", "a limit on plans per hour must be at least 1"),
         (then, ", up_after_down = \"2h\"", "at most 1h, because the plan history covers only that long"),
         (then, ", if_worse = \"shrug\"", "rollback"),
     ];

@@ -66,7 +66,8 @@ pub(super) struct TargetTableText {
     pub(super) seen: Option<Spanned<Vec<SeriesText>>>,
 }
 
-/// One row of a table with `each`, which defines one target. The allowed keys depend on the table.
+/// One row of a `[[target]]` table's `each` list. A row defines one target. The allowed keys depend on the
+/// table.
 pub(super) type RowText = BTreeMap<Spanned<String>, toml::Value>;
 
 /// The settings of a `pool`, or of a `number` with its unit.

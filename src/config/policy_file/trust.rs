@@ -49,7 +49,8 @@ pub(super) fn check_witnesses(
     let refused = |message: String| source.error(written.clone(), message);
     let names = policy.action.as_ref().map(|action| action.witnesses.as_slice()).unwrap_or_default();
     if names.len() > MAX_WITNESSES {
-        return Err(refused(format!("a policy can have at most {MAX_WITNESSES} witnesses")));
+        return Err(refused(format!("a policy can have at most {MAX_WITNESSES} witnesses (other policies, listed in `witness`, \
+             that must confirm its symptom)")));
     }
     for (index, name) in names.iter().enumerate() {
         if names[..index].contains(name) {
@@ -57,7 +58,7 @@ pub(super) fn check_witnesses(
         }
         let Some(witness) = policies.iter().find(|policy| policy.name == *name) else {
             let hint = did_you_mean(name, policies.iter().map(|policy| policy.name.as_str()));
-            return Err(refused(format!("there is no policy {name} to use as a witness{hint}")));
+            return Err(refused(format!("there is no policy {name} to use as a `witness`{hint}")));
         };
         check_witness(policy, witness).map_err(|why| refused(why.to_owned()))?;
     }

@@ -54,8 +54,8 @@ pub const MIN_REFERENCED_BATCH_BYTES: usize = 1024;
 /// the batch late.
 const BATCH_TIMEOUT: Millis = Millis::new(20);
 
-/// The maximum number of messages per peer that queue behind a proposal with a missing batch. This is several
-/// times the number that a PBFT primary sends within its watermarks.
+/// The maximum number of messages per peer that queue behind a proposal with a missing batch. It is several
+/// times the number of messages that a PBFT primary can have in flight.
 const MAX_QUEUED_MESSAGES: usize = 32;
 
 /// How long a submitter's commands are sent inline, instead of by reference, after one of its batches first
@@ -64,8 +64,9 @@ const MAX_QUEUED_MESSAGES: usize = 32;
 const FIRST_PENALTY: Millis = Millis::new(50);
 const LONGEST_PENALTY: Millis = Millis::from_secs(60);
 
-/// How long a submitter must go without a missing batch, after its commands stop being sent inline, before
-/// the next such period starts at `FIRST_PENALTY` again.
+/// The time after which a submitter's penalty is reset. The penalty is a period in which its commands are
+/// sent inline because a peer missed one of its batches. If no batch is missed for this long after a penalty
+/// ends, the next penalty is `FIRST_PENALTY` again.
 const PROBATION: Millis = Millis::from_secs(5);
 
 /// An action for the driver. Actions must be performed in order.
@@ -98,7 +99,8 @@ struct PeerBatchState {
     held: VecDeque<(Millis, Outline)>,
     /// The slot of the newest proposal sent to the peer.
     newest: Option<Slot>,
-    /// The proposals that the peer may request in full, with the submitter of each referenced batch.
+    /// The proposals that were sent to the peer with batch references instead of commands, and that it may
+    /// request in full. Each has the submitter of every referenced batch.
     outlined: BTreeMap<Slot, (Message, BTreeMap<Digest, ReplicaIndex>)>,
     /// For each submitter whose batch this peer missed, the period during which its commands are sent inline
     /// (BATCH-5).
@@ -123,8 +125,9 @@ impl Penalty {
 }
 
 impl Batches {
-    /// Creates an instance that references batches of at least `least_bytes` bytes, usually
-    /// [`MIN_REFERENCED_BATCH_BYTES`]. All replicas of a committee should use the same value.
+    /// Creates an instance that replaces batches of at least `least_bytes` bytes with their digests in
+    /// proposals. The usual value is [`MIN_REFERENCED_BATCH_BYTES`]. All replicas of a committee should use
+    /// the same value.
     #[must_use]
     pub fn new(me: ReplicaIndex, least_bytes: usize) -> Self {
         let store = BatchStore::new(least_bytes);

@@ -45,7 +45,8 @@ pub struct Outline {
 }
 
 impl Outline {
-    /// Builds an outline by removing the commands in `runs` from a full proposal.
+    /// Builds a shortened proposal (an outline) from a full one, by removing the commands that `runs`
+    /// references in stored batches.
     pub(super) fn from_proposal(whole: &Message, runs: Vec<CommandRun>) -> Self {
         let (commands, mut carried, mut next) = (commands_of(whole), Vec::new(), 0);
         for run in &runs {

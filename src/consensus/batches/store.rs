@@ -16,8 +16,9 @@ use crate::{
 };
 use quorate_types::{Digest, Millis, ReplicaIndex};
 
-/// The number of bytes between anchors, the few commands of a batch that are indexed. A shorter sequence of
-/// commands from the middle of a batch may not be found, and is then sent inline.
+/// The distance in bytes between the commands of a batch that are indexed for lookup. A shorter sequence of
+/// commands from the middle of a batch might contain no indexed command, and is then sent in full instead of
+/// by reference.
 const ANCHOR_BYTES: usize = 32 * 1024;
 
 /// How long a batch is kept if no committed block removes it, for example because it arrived after the

@@ -121,8 +121,8 @@ impl BorshDeserialize for Payload {
     }
 }
 
-/// Reads a borsh-encoded list, and rejects it up front if its length prefix exceeds `most`. A small item uses
-/// far more memory than its encoded size.
+/// Reads a borsh-encoded list, and rejects it before allocating if its length prefix exceeds `most`. The
+/// limit is needed because a small item uses far more memory than its encoded size.
 pub(crate) fn read_bounded_list<T: BorshDeserialize, R: io::Read>(
     reader: &mut R,
     most: usize,

@@ -14,8 +14,8 @@ use quorate_types::{Digest, Hasher};
 /// The size of a borsh length prefix.
 const LENGTH_BYTES: usize = 4;
 
-/// A command to be ordered. It has a head and a body, both opaque to consensus. Identical bodies are sent
-/// once per block.
+/// A command for consensus to order. It consists of two opaque byte strings: a submitter-specific part
+/// (`head`) and a `body` that other commands may share. Identical bodies are sent once per block.
 #[derive(Clone)]
 pub struct Command(CommandStorage);
 
@@ -127,7 +127,7 @@ impl Command {
         }
     }
 
-    /// Returns the head, which is the part specific to the submitter.
+    /// Returns the command's header bytes, which are specific to its submitter.
     #[must_use]
     pub fn head(&self) -> &[u8] {
         match &self.0 {
@@ -152,7 +152,7 @@ impl Command {
         self.digests().body
     }
 
-    /// Returns the command's ID: the SHA-256 of the body's digest and the head.
+    /// Returns the command's ID: the SHA-256 of its body's digest and its header bytes.
     #[must_use]
     pub fn digest(&self) -> Digest {
         self.digests().command

@@ -132,8 +132,8 @@ impl BlockTree {
         self.uncommitted.retain(|_, block| block.height() > height);
     }
 
-    /// Drops committed blocks up to `height`, except for the newest one. They can no longer be served to
-    /// peers.
+    /// Drops the committed blocks up to `height` from memory, but keeps the newest committed block. The
+    /// dropped blocks can no longer be served to peers from this tree.
     pub(crate) fn forget_through(&mut self, height: Height) {
         while self.recent.len() > 1
             && self.recent.front().is_some_and(|oldest| oldest.block.height() <= height)

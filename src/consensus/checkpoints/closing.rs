@@ -9,8 +9,8 @@ use super::checkpoint::CheckpointVote;
 use crate::voting::certificate::{ConsensusVerifyError, QuorumCertificate, Verified};
 use quorate_types::{Committee, View};
 
-/// The highest possible view. A replica that has closed an epoch signs nothing up to this view, and therefore
-/// nothing more in that epoch.
+/// The highest possible view number, used to mark an epoch as closed. A replica with this marker signs
+/// nothing in any view, and therefore nothing more in that epoch.
 pub const CLOSED: View = View::new(u64::MAX);
 
 /// A replica's final statement when it closes an epoch: its newest committed block and the state after that

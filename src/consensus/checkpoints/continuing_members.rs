@@ -34,7 +34,8 @@ impl ContinuingMembers {
         Self { members: stays.map(|(index, _)| index).collect(), needed: next.size().one_honest() }
     }
 
-    /// Returns whether enough of these replicas have signed the certificate.
+    /// Returns whether enough of the replicas that stay in the next committee have signed this checkpoint
+    /// certificate.
     #[must_use]
     pub fn have_signed(&self, certificate: &CheckpointCertificate) -> bool {
         let signers = certificate.signatures.iter().filter(|(signer, _)| self.members.contains(signer));

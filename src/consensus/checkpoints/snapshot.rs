@@ -91,8 +91,8 @@ impl StateSnapshot {
         Self::with_chunk_size(bytes, SNAPSHOT_CHUNK_BYTES)
     }
 
-    /// Creates a snapshot like [`Self::of`], but with a custom chunk size. All replicas must use the same
-    /// size.
+    /// Creates a snapshot like [`Self::from_bytes`], but with a custom chunk size. All replicas must use the
+    /// same size.
     ///
     /// # Errors
     /// Returns [`SnapshotTooLarge`] if the state exceeds the snapshot limits.

@@ -32,7 +32,7 @@ pub(crate) struct CheckpointTracker {
     /// Certificates that have not yet been compared with the local state.
     certified: BTreeMap<Height, Verified<CheckpointCertificate>>,
     stable: Option<Verified<StableCheckpoint>>,
-    /// The replicas whose vote for the stable height has been received.
+    /// The replicas whose vote for the newest stable checkpoint has been received.
     stable_voters: BTreeSet<ReplicaIndex>,
     /// The height at which the application last replaced its state with a snapshot.
     installed: Height,
@@ -92,7 +92,7 @@ impl CheckpointTracker {
         self.stable.as_ref()
     }
 
-    /// Returns the numbers of stored heights, votes and certificates.
+    /// Returns the numbers of pending checkpoints, checkpoint votes and certificates that are stored.
     #[cfg(test)]
     pub(crate) fn stored_counts(&self) -> (usize, usize, usize) {
         (self.due.len(), self.votes.values().map(BTreeMap::len).sum(), self.certified.len())
@@ -148,8 +148,8 @@ impl CheckpointTracker {
     }
 
     /// Records the application state after a committed block, and returns the checkpoint to sign. Returns
-    /// `None` if no checkpoint is due at `height`, its state is already recorded, or the application has not
-    /// yet installed the latest snapshot.
+    /// `None` in three cases: no checkpoint is due at `height`, a state is already recorded for that height,
+    /// or the application has not yet installed the latest snapshot.
     pub(crate) fn record_state(
         &mut self,
         height: Height,

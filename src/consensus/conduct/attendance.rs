@@ -23,8 +23,8 @@ pub(crate) struct VoteAttendance {
 struct MissedVotes {
     first: Slot,
     first_at: Millis,
-    /// When the peer also missed a later slot. A single miss proves nothing, because a replica that receives
-    /// a decision before the proposal does not vote on it.
+    /// The time at which the peer missed a second vote, in a later slot. A single miss proves nothing,
+    /// because a replica that learns of a decision before it receives the proposal does not vote on it.
     second_at: Option<Millis>,
     /// Whether this replica has abandoned a view since the first missed vote, and the peer has not. This
     /// counts like a second missed vote, because without a quorum there is no later slot to miss.

@@ -158,7 +158,8 @@ impl EquivocationDetector {
         }
     }
 
-    /// Returns the number of stored statements. There are at most three per replica for each of a few slots.
+    /// Returns the number of stored statements. Only a few recent slots are stored, each with at most three
+    /// statements per replica.
     pub(crate) fn len(&self) -> usize {
         self.statements.values().map(BTreeMap::len).sum()
     }

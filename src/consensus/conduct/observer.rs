@@ -12,8 +12,9 @@ use quorate_types::{
     CommitteeSize, ConductCounter, ConductCounts, Millis, ReplicaIndex, StatementKind, View,
 };
 
-/// The maximum number of this replica's votes for which it waits for the peers' matching votes at the same
-/// time. Under load only a sample of the votes is timed, and the sample is the same for all peers.
+/// The maximum number of voting rounds that are timed at once. In each round, this replica has voted and
+/// waits for its peers' matching votes. Under load only a sample of the rounds is timed, and the sample is
+/// the same for all peers.
 const MAX_ROUNDS: usize = 32;
 
 /// How many of each peer's newest votes are remembered, since they may arrive before the local vote. This is
@@ -38,7 +39,8 @@ pub(crate) struct Observer {
     pub(crate) attendance: VoteAttendance,
 }
 
-/// Omits the counts, because model checkers would otherwise treat equivalent replicas as different states.
+/// Omits the counters of peer behaviour from the output. Otherwise model checkers, which compare states by
+/// this output, would treat equivalent replicas as different.
 impl fmt::Debug for Observer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Observer").finish_non_exhaustive()

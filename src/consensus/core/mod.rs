@@ -159,8 +159,8 @@ impl Core {
         with!(&self.0, machine => machine.pending_commands())
     }
 
-    /// Returns the bytes that the pending commands need, and the bytes that they keep allocated. For tests
-    /// only, because it scans every command.
+    /// Returns the total size of the pending commands, and the memory that they keep allocated, both in
+    /// bytes. For tests only, because it scans every command.
     #[doc(hidden)]
     #[must_use]
     pub fn pending_memory(&self) -> (usize, usize) {
@@ -302,7 +302,7 @@ impl CoreRecovery {
     /// state.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Self::record`].
+    /// Fails in the same cases as [`Self::replay_record`].
     pub(crate) fn replay_checkpoint_record(
         &mut self,
         base: RecoveredCheckpointRecord,

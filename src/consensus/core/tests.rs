@@ -246,8 +246,8 @@ fn chunk_response(snapshot: &StateSnapshot, request: ChunkRequest) -> Chunks {
     Chunks { height, root, first, chunks: chunks.collect() }
 }
 
-/// Builds a fetch response with the first committed block above the requested height. The next block's
-/// justification certifies it.
+/// Builds a fetch response that contains the first committed block above the requested height. That block's
+/// certificate is taken from the next block.
 fn response_from_journal(journal: &[ConsensusRecord], request: &BlockRequest) -> Option<Message> {
     let committed = |height: Height| {
         let id = journal.iter().find_map(|record| {

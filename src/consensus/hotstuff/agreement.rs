@@ -154,8 +154,8 @@ impl Agreement for Machine<HotStuff> {
         messages
     }
 
-    /// Returns `None`. A lagging peer sends messages for an earlier view, and the responses catch it up (rule
-    /// HS-P6).
+    /// Returns `None`, because HotStuff needs no separate progress message. A lagging peer sends messages for
+    /// an earlier view, and the responses to them bring it up to date (rule HS-P6).
     fn position(&self) -> Option<Message> {
         None
     }
@@ -205,8 +205,8 @@ impl Agreement for Machine<HotStuff> {
         Ok(verified)
     }
 
-    /// Raises the highest QC, advances the view, and commits any blocks that `qc` completes (rules HS-V2,
-    /// HS-P1, HS-C1).
+    /// Applies a verified quorum certificate: raises the highest QC, advances the view, and commits any
+    /// blocks whose commit rule `qc` satisfies (rules HS-V2, HS-P1, HS-C1).
     fn absorb_qc(&mut self, qc: &Verified<QuorumCertificate>) {
         if !self.protocol.safety.raise_high_qc(qc) {
             return;

@@ -18,7 +18,8 @@ use crate::{
 };
 use quorate_types::{Millis, ReplicaIndex, StatementKind};
 
-/// How many views a vote must lag before it gets a response. Smaller delays are normal in a pipeline.
+/// The number of views by which a peer's vote must lag before this replica responds with its newest
+/// certificates. Smaller lags are normal in pipelined consensus.
 const STALE_VOTE_LAG_VIEWS: u64 = 3;
 
 impl Machine<HotStuff> {
@@ -239,8 +240,8 @@ impl Machine<HotStuff> {
     }
 }
 
-/// Returns `block` with its justification replaced by the verified copy, so that only verified bytes are
-/// stored and served.
+/// Returns `block` with its parent's certificate replaced by the verified copy `justify`, so that only
+/// verified bytes are stored and served.
 pub(super) fn with_checked_justify(block: Arc<Block>, justify: &Verified<QuorumCertificate>) -> Arc<Block> {
     if block.justify() == justify.get() {
         return block;

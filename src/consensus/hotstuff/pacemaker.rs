@@ -16,9 +16,9 @@ use quorate_types::{CommitteeSize, Millis, ReplicaIndex, View};
 /// still lets a recovered leader deliver a proposal.
 const SILENT_LEADER_TIMEOUT_DIVISOR: u64 = 8;
 
-/// The number of turns between full timeouts for a leader whose timeout is shortened because it missed a
-/// turn. Full timeouts let a high-latency leader recover (rule HS-P5). The interval doubles after each full
-/// timeout that the leader misses.
+/// The initial number of turns between full view timeouts for a leader that missed a turn and now gets
+/// shortened timeouts. An occasional full timeout lets a high-latency leader recover (rule HS-P5). The number
+/// doubles each time the leader also misses a full timeout.
 const TURNS_PER_FULL_TIMEOUT: u64 = 8;
 
 /// The view timeout for a leader that missed its last turn and sends no messages at all. It is presumed down,
@@ -29,8 +29,9 @@ const ABSENT_LEADER_TIMER: Millis = Millis::ZERO;
 /// More than f leaders are failing by then, and short timeouts would only pile up uncommitted blocks.
 const MAX_VIEWS_WITH_SHORT_TURNS: u64 = 256;
 
-/// How many times the interval between the full timeouts of an unresponsive leader can double. At the limit,
-/// waiting for a dead leader takes less than 1% of the time.
+/// An unresponsive leader gets a full view timeout only occasionally. This is the maximum number of times
+/// that the interval between those full timeouts can double. At the limit, waiting for a dead leader takes
+/// less than 1% of the time.
 const MAX_INTERVAL_DOUBLINGS: u32 = 9;
 
 /// The view timeout as a multiple of the slowest recent view. The margin is wide because view durations vary
@@ -71,9 +72,10 @@ pub(super) struct Pacemaker {
 /// The record of a leader that has missed its turns to propose.
 #[derive(Clone, Copy, Debug, Default)]
 struct SilentLeader {
-    /// The longest timeout that the leader has missed.
+    /// The longest view timeout within which the leader failed to propose.
     longest_missed: Millis,
-    /// The number of full timeouts that the leader has missed since it became silent.
+    /// The number of full-length view timeouts within which the leader has failed to propose since it first
+    /// missed a turn.
     missed_full_timeouts: u32,
     /// When the last message from the leader arrived. If none has arrived, when its first turn with a
     /// shortened timeout started.
@@ -236,9 +238,9 @@ impl Pacemaker {
         }
     }
 
-    /// Returns the current leader's record of missed turns if its timeout is to be shortened. That is the
-    /// case if the leader has already missed a timeout at least as long as this view's, and a block was
-    /// committed in the last [`MAX_VIEWS_WITH_SHORT_TURNS`] views.
+    /// Returns the current leader's record of missed turns if that leader should get a shortened view
+    /// timeout. Two conditions must hold: the leader has already failed to propose within a timeout at least
+    /// as long as this view's, and a block was committed in the last [`MAX_VIEWS_WITH_SHORT_TURNS`] views.
     fn silent_leader_record(&self) -> Option<SilentLeader> {
         let silence = self.silent.get(&self.leader(self.view)).copied();
         let has_hope =

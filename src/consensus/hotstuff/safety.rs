@@ -27,7 +27,7 @@ pub(super) enum VoteRefusal {
     AlreadyVoted,
     /// This replica timed out in this view or in a later one.
     TimedOut,
-    /// The justification is below the lock.
+    /// The proposal's parent certificate is from a view below this replica's locked view.
     Locked,
 }
 
@@ -108,8 +108,8 @@ impl SafetyRecord {
         }
     }
 
-    /// Signs this replica's only vote in the view of a valid block, and locks the earlier view `locks` (rules
-    /// HS-V1, HS-V2, HS-V4).
+    /// Signs this replica's only vote in the view of a valid block, and raises the locked view to the earlier
+    /// view given in `locks` (rules HS-V1, HS-V2, HS-V4).
     pub(super) fn vote(
         &mut self,
         signer: &mut ConsensusSigner,

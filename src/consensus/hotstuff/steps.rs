@@ -203,7 +203,8 @@ impl Machine<HotStuff> {
         Some(first.clone())
     }
 
-    /// Commits the block whose chain `qc` completes, and that block's uncommitted ancestors.
+    /// Commits the block for which `qc` completes a long enough chain of certified blocks, together with that
+    /// block's uncommitted ancestors.
     pub(super) fn commit_with_qc(&mut self, qc: &QuorumCertificate) {
         let Some(justify) = self.qc_committed_by(qc) else { return };
         let Some(path) = self.tree.path_from_tip(justify.block) else { return };

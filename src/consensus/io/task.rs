@@ -46,15 +46,15 @@ use quorate_types::{ConductCounter, ConductCounts, Millis, ReplicaIndex};
 
 const LOG_TARGET: &str = "quorate::consensus::task";
 
-/// The maximum number of inputs processed in one round. The outputs of a round are executed together, with
-/// one sync.
+/// The maximum number of inputs processed in one iteration of the event loop. The outputs of an iteration are
+/// executed together, with one journal sync.
 const ROUND_INPUTS: usize = 256;
 
 /// The interval at which the task checks the links and publishes its status.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The maximum time spent on inputs in one round before the outputs are executed. It is too short for a peer
-/// to notice.
+/// The maximum time that one iteration of the event loop spends on inputs before it executes the outputs. The
+/// delay is too short for a peer to notice.
 const ROUND_TIME: Duration = Duration::from_millis(5);
 
 /// The cooldown during which nothing is read from a peer that sent an invalid message (rule CONS-L2). It
@@ -163,7 +163,8 @@ struct ConsensusTask<D> {
     must_sync: bool,
     /// The outputs to release after the next sync, in order.
     pending_outputs: Vec<PendingOutput>,
-    /// The connection count of each peer at the last check.
+    /// For each peer, how many times this replica had connected to it at the last check. An increase reveals
+    /// a reconnection.
     connects: Vec<u64>,
     /// The peer that just sent an invalid message, one that no honest replica would send.
     peer_to_throttle: Option<ReplicaIndex>,
@@ -245,7 +246,8 @@ impl<D: Disk> ConsensusTask<D> {
                     return self.count_rejection(
                         from,
                         "long_name",
-                        "the subject name of an endorsement is too long",
+                        "a peer sent an endorsement (a signature for a certificate) whose subject name \
+                             is too long",
                     );
                 }
                 if !self.backlog.push_endorsement(from, endorsement) {
@@ -253,7 +255,8 @@ impl<D: Disk> ConsensusTask<D> {
                     self.count_rejection(
                         from,
                         "endorsements",
-                        "too many endorsements from this peer are queued for the application",
+                        "too many endorsements (signatures for certificates) from this peer are \
+                             waiting to be processed",
                     );
                 }
             }
@@ -266,8 +269,8 @@ impl<D: Disk> ConsensusTask<D> {
         self.handle_batch_outputs();
     }
 
-    /// Handles the outputs of the batch layer: delivers peer messages to the core, sends requests and
-    /// responses, and counts rejections.
+    /// Handles the outputs of the layer that replaces command batches with digests: delivers peer messages to
+    /// the core, sends requests for full proposals and responses to them, and counts rejections.
     fn handle_batch_outputs(&mut self) {
         while let Some(output) = self.batches.poll_output() {
             match output {

@@ -106,8 +106,9 @@ impl JournalSegmentHeader {
 pub(super) enum ChecksumMode {
     /// SHA-256 covers the payload directly. Every release can read this.
     Bytes = 1,
-    /// SHA-256 covers the payload's XXH3-128, which detects corruption at a tenth of the cost. The salted
-    /// header checksum prevents forgery.
+    /// SHA-256 covers the payload's XXH3-128 hash instead of the payload, which detects corruption at a tenth
+    /// of the cost. XXH3 is not cryptographic, but the salted checksum of the record header prevents forged
+    /// records.
     Checksum = 2,
 }
 

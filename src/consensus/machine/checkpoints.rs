@@ -29,8 +29,8 @@ where
         self.handle_state(height, state, installed);
     }
 
-    /// Installs the epoch's initial state (rule CONS-E3). Ignores the snapshot if it is not that state, or if
-    /// a checkpoint is already stable.
+    /// Installs the epoch's initial state (rule CONS-E3). Does nothing if `snapshot` does not match the
+    /// initial state, or if the replica already has a stable checkpoint.
     pub(super) fn handle_initial_state(&mut self, snapshot: StateSnapshot) {
         let genesis = StableCheckpoint::genesis(&self.committee);
         let genesis = genesis.filter(|genesis| genesis.get().checkpoint().state == snapshot.id());

@@ -107,7 +107,8 @@ pub enum Input {
     },
     /// Submits one of this replica's own commands for ordering.
     Submit(Command),
-    /// Submits a command for ordering, and counts it against the given quota of this replica's pending queue.
+    /// Submits a command for ordering. The command counts against the quota of the given class in this
+    /// replica's pending queue.
     SubmitFor(CommandClass, Command),
     /// Queues a command against the given quota without acting on it yet, so that commands can be batched.
     /// The replica acts on all queued commands at the next input of another kind.
@@ -261,14 +262,16 @@ pub enum InvalidProposal {
     /// The proposal's signer is not the leader of its view.
     #[error("{0} is not the leader of this view")]
     NotTheLeader(ReplicaIndex),
-    /// The proposal's justification is not from an earlier view.
+    /// The certificate of the proposed block's parent is not from an earlier view than the proposal.
     #[error("the block's justifying certificate must be from an earlier view")]
     FutureJustification,
     /// The proposal has neither a QC nor a TC from the previous view.
     #[error("no quorum or timeout certificate from the previous view is included")]
     NoEntry,
-    /// The proposal's TC contains a QC that is higher than the proposal's justification.
-    #[error("the block's justifying certificate is older than the highest one in its timeout certificate")]
+    /// The proposal's timeout certificate contains a quorum certificate that is newer than the certificate of
+    /// the proposed block's parent.
+    #[error("the block's justifying certificate is older than the highest quorum certificate in the proposal's \
+         timeout certificate")]
     StaleJustification,
     /// The PBFT new-view message requires a different block at this height.
     #[error("the new-view message requires a different block at this height")]
@@ -312,7 +315,7 @@ pub enum InputRejection {
     OtherProtocol,
     /// A batch is too large, or a proposal's batch references do not form a valid block (rules BATCH-1,
     /// BATCH-3).
-    #[error("a command batch, or a proposal's reference to batches, is out of bounds")]
+    #[error("a command batch is too large, or the batches that a proposal refers to do not form a valid block")]
     BatchOutOfBounds,
     /// A batch that a proposal refers to did not arrive in time (rule BATCH-4). Its submitter or a link may
     /// be at fault.

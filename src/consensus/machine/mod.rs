@@ -94,8 +94,9 @@ pub(crate) trait Agreement {
     /// that may have missed them.
     fn own_statements(&self) -> Vec<Message>;
 
-    /// Returns a message with this replica's progress. It is sent to a peer just before the peer is notified
-    /// that its pending commands are committed. Otherwise the peer might go idle while it is still behind.
+    /// Returns a message that shows how far this replica has progressed. It is sent to a peer just before the
+    /// notification that the peer's pending commands are committed. Without this message, the peer might go
+    /// idle while it is still behind.
     fn position(&self) -> Option<Message>;
 
     /// Returns the current view.
@@ -153,7 +154,7 @@ pub(crate) struct Machine<P> {
     pub(crate) equivocation_detector: EquivocationDetector,
     pub(crate) observer: Observer,
     pub(crate) pending: Mempool,
-    /// The bytes that still fit in the most recently queued batch.
+    /// The free space, in bytes, in the most recent batch of commands that is queued for broadcast.
     batch_bytes_left: usize,
     pub(crate) block_size_limit: BlockSizeLimit,
     pub(crate) fetch: BlockFetcher,

@@ -5,9 +5,9 @@
 
 use crate::limits::{MAX_BLOCK_BYTES, MIN_BLOCK_SIZE_LIMIT};
 
-/// The size up to which the block size limit regrows without a cooldown after views fail. Views also fail for
-/// reasons other than block size, and faulty leaders can cause failures at will. Those failures must not
-/// delay commands below this size.
+/// The block size below which the block size limit grows back immediately after views fail, without a
+/// cooldown. Views also fail for reasons other than block size, and faulty leaders can cause failures at
+/// will. Such failures must not delay commands smaller than this.
 const NO_COOLDOWN_BYTES: usize = MAX_BLOCK_BYTES / 4;
 
 /// The number of commits before a leader first retries a block size at which views failed. This is only about
@@ -27,7 +27,8 @@ pub(crate) struct BlockSizeLimit {
     /// `cooldown_left` commits.
     failed_bytes: usize,
     cooldown_left: u32,
-    /// The number of commits to wait before retrying the next block size at which views fail.
+    /// The cooldown, in commits, that will apply the next time views fail. The block size that failed is not
+    /// retried during the cooldown.
     next_cooldown: u32,
 }
 
@@ -48,16 +49,17 @@ impl BlockSizeLimit {
         self.bytes
     }
 
-    /// Returns the average bytes per block that an honest leader is guaranteed to give a submitter with a
-    /// backlog. `commits` is the number of commits since views last failed. That number is needed because the
-    /// leader's block size limit may have shrunk further than this replica's.
+    /// Returns the average number of bytes per block that an honest leader is guaranteed to give to a
+    /// submitter with a backlog of commands. `commits` is the number of commits since views last failed. It
+    /// bounds the result because the leader's block size limit may have shrunk further than this replica's.
     pub(crate) fn fair_share(&self, submitters: usize, commits: Option<u64>) -> u64 {
         let regrown =
             commits.map_or(u64::MAX, |it| it.saturating_add(1).saturating_mul(MIN_BLOCK_SIZE_LIMIT as u64));
         regrown.min(self.bytes.min(NO_COOLDOWN_BYTES) as u64) / (2 * submitters) as u64
     }
 
-    /// Halves the block size limit after a view with the longest timeout ended without a certificate.
+    /// Halves the block size limit. Call it when a view ends without a certificate despite the maximum
+    /// timeout.
     pub(crate) fn record_view_failure(&mut self) {
         if !self.is_failing {
             (self.is_failing, self.failed_bytes, self.cooldown_left) =

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, fmt};
 
 use quorate_types::{Digest, SecretKey};
 
-/// The secret hash key for a replica's tables.
+/// The secret key of the hash function for a replica's hash tables of commands.
 #[derive(Clone, Copy)]
 pub(crate) struct HashKey([u64; 2]);
 

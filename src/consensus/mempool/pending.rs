@@ -26,16 +26,17 @@ use crate::{
 };
 use quorate_types::{Digest, ReplicaIndex};
 
-/// The minimum size charged for a command when a block is divided fairly among submitters. A block holds a
-/// limited number of commands, so even a tiny command uses up part of it.
+/// The minimum size that a command counts as when a block's capacity is divided fairly among submitters. A
+/// block holds a limited number of commands, so even a tiny command uses up part of that capacity.
 const MIN_CHARGED_BYTES: usize = MAX_BLOCK_BYTES / MAX_BLOCK_COMMANDS;
 
 /// The number of bytes of committed commands that triggers a compaction. Compaction copies pending commands
 /// out of mostly committed batches, so that those batches can be freed.
 const MAX_RELEASED_BYTES: usize = MAX_PENDING_BYTES / 4;
 
-/// The quota class of a command at the replica that submits it, as chosen by the application. Peers treat
-/// every command that a replica forwards as that replica's own.
+/// The class of a command, which decides the mempool quota that it counts against. The application chooses
+/// the class at the submitting replica. Peers count every command that they receive from that replica as
+/// [`Self::Own`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CommandClass {
     /// A command created by the replica itself.
@@ -111,17 +112,18 @@ struct QueuePosition {
 #[derive(Clone, Debug)]
 pub(crate) struct Mempool {
     queues: BTreeMap<ReplicaIndex, SubmitterQueue>,
-    /// The submitter that is served first in the next block. It rotates, so that no submitter is always last.
+    /// The submitter whose commands are selected first for the next block. It rotates, so that no submitter
+    /// is always last.
     turn: usize,
-    /// The submitter that is served first in the next gossip message.
+    /// The submitter whose commands are selected first for the next gossip message.
     gossip_turn: usize,
     /// The arrival sequence numbers (tickets) of recently seen commands. A command that has a ticket but is
     /// in no queue is committed.
     recent: RecentCommands,
     /// For each pending command, the peers that have reported it as committed.
     commit_reports: BTreeMap<Ticket, BTreeSet<ReplicaIndex>>,
-    /// The memory of the commands removed since the last compaction. Pending commands from the same batches
-    /// may keep it alive.
+    /// The size in bytes of the commands removed since the mempool was last compacted. Their memory may still
+    /// be allocated, because they share buffers with pending commands.
     released: usize,
 }
 
@@ -145,8 +147,8 @@ impl Mempool {
         self.queues.values().map(|queue| queue.entries.len()).sum()
     }
 
-    /// Returns two sizes in bytes: that of the pending commands including their overhead, and that of the
-    /// shared buffers that they keep alive.
+    /// Returns two sizes in bytes: the size of the pending commands including their overhead, and the size of
+    /// the shared buffers that hold those commands.
     pub(crate) fn memory_usage(&self) -> (usize, usize) {
         let entries = || self.queues.values().flat_map(|queue| &queue.entries);
         (
@@ -215,7 +217,7 @@ impl Mempool {
         MempoolAdmission::Waits
     }
 
-    /// Queues commands under the submitter's `Own` quota until that quota is full.
+    /// Queues commands until the submitter's quota for [`CommandClass::Own`] is full.
     pub(crate) fn insert_batch(&mut self, submitter: ReplicaIndex, commands: Vec<Command>) -> BatchAdmission {
         let (count, mut admissions) = (commands.len(), BatchAdmission::default());
         // Avoid cloning here. The atomic reference count would stall each command until the previous
@@ -399,9 +401,9 @@ impl Mempool {
         })
     }
 
-    /// Selects commands from one submitter or from all, oldest first. The submitter with the fewest selected
-    /// bytes goes next, so none can starve the others. A submitter is finished once its next command does not
-    /// fit. Each submitter's commands stay together, as in its batches.
+    /// Selects pending commands from one submitter or from all, oldest first. The submitter with the fewest
+    /// selected bytes goes next, so none can starve the others. Once a submitter's next command does not fit,
+    /// its later commands are skipped too. The result is grouped by submitter.
     fn select_fairly(
         &self,
         submitter: Option<ReplicaIndex>,
@@ -432,7 +434,7 @@ impl Mempool {
     }
 }
 
-/// The decision for one pending command during selection.
+/// Whether to include one pending command in the block or gossip message that is being filled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SelectionDecision {
     /// Select the command.

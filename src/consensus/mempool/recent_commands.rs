@@ -18,8 +18,8 @@ pub(crate) struct RecentCommands {
     young: DigestMap<Ticket>,
     old: DigestMap<Ticket>,
     next: Ticket,
-    /// The number of blocks committed in the current generation of remembered commands. `commands` counts the
-    /// commands committed in it.
+    /// The number of blocks committed since the current generation of this cache started. `commands` counts
+    /// the commands in those blocks.
     blocks: u64,
     commands: usize,
 }
@@ -44,8 +44,8 @@ impl RecentCommands {
         self.next
     }
 
-    /// Counts committed blocks and commands. If this ends a generation, the commands in `waiting` are carried
-    /// into the next one.
+    /// Adds to the counts of committed blocks and commands. If a count reaches its limit, the cache starts a
+    /// new generation and copies the pending commands in `waiting` into it.
     pub(crate) fn record_commits(
         &mut self,
         blocks: u64,

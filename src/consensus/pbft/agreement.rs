@@ -40,8 +40,8 @@ pub(crate) struct Pbft {
     pub(super) proposals: BTreeMap<Height, Arc<Block>>,
     pub(super) prepares: VoteCollector,
     pub(super) commits: VoteCollector,
-    /// The block at the next height that this replica has voted to commit. If there were several, the one
-    /// from the latest view.
+    /// The block that this replica has voted to commit at the first uncommitted height. If it voted for
+    /// several blocks there, this is the one from the latest view.
     pub(super) prepared: Option<PreparedBlock>,
     /// The certificates of decided blocks that are not committed yet, because the block or one of its
     /// ancestors is missing.
@@ -50,7 +50,7 @@ pub(crate) struct Pbft {
     pub(super) high_qc: Verified<QuorumCertificate>,
     /// This replica's newest view change.
     pub(super) last_view_change: Option<ViewChange>,
-    /// Each replica's newest view change for a later view.
+    /// Each replica's newest view change message that requests a view after the current one.
     pub(super) view_changes: BTreeMap<ReplicaIndex, Verified<ViewChange>>,
     pub(super) timers: ProgressTimers,
     pub(super) fairness: FairnessMonitor,
@@ -91,7 +91,7 @@ impl Machine<Pbft> {
         self.committee.size().leader(view)
     }
 
-    /// Returns the slot for `height` in the current view.
+    /// Returns the consensus slot (a view and a height) for `height` in the current view.
     pub(super) const fn slot(&self, height: Height) -> Slot {
         Slot { view: self.protocol.view, height }
     }

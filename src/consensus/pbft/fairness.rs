@@ -16,14 +16,15 @@ pub(super) struct FairnessMonitor {
     turns: BTreeMap<ReplicaIndex, Millis>,
 }
 
-/// The backlog of one submitter that is being monitored: its commands that were pending at an earlier
-/// fairness check. Newer commands do not count, or the primary could appear fair by ordering only those.
+/// One submitter's backlog, which a replica monitors to detect a primary that censors commands. It consists
+/// of the commands that were pending at an earlier fairness check. Newer commands do not count, or the
+/// primary could appear fair by ordering only those.
 #[derive(Clone, Copy, Debug)]
 struct BacklogWatch {
     /// The arrival sequence number of the newest command in the monitored backlog.
     through: Ticket,
-    /// The committed height at which the monitored backlog last got a fair share of the blocks. `weight` is
-    /// the backlog's size in bytes at that height.
+    /// The committed height at which the primary last ordered a fair share of this submitter's pending
+    /// commands. `weight` is the size in bytes of the commands that were still pending then.
     height: Height,
     weight: u64,
     is_underserved: bool,
@@ -42,15 +43,17 @@ struct ForwardedCommands {
     /// The arrival sequence number of this replica's own newest command when it first forwarded the
     /// submitter's commands. The primary queues the forwarded commands behind that command.
     behind: Option<Ticket>,
-    /// When this replica's own earlier commands were first seen to be committed. From then on, the primary
-    /// has no reason to delay the forwarded commands.
+    /// When this replica first saw that its own commands, which the primary had queued ahead of the forwarded
+    /// ones, were committed. From then on, the primary has no reason to delay the forwarded commands.
     due_since: Option<Millis>,
 }
 
 impl FairnessMonitor {
-    /// Checks whether each submitter's backlog shrank by at least `share` bytes per committed block. Returns
-    /// the earliest time since which the primary could have ordered forwarded commands that are still
-    /// pending.
+    /// Checks whether each submitter's backlog of pending commands shrank by at least `share` bytes per
+    /// committed block.
+    ///
+    /// If commands that this replica forwarded to the primary are still pending, returns the earliest time at
+    /// which the primary could have ordered them.
     pub(super) fn check(
         &mut self,
         me: ReplicaIndex,
@@ -92,23 +95,25 @@ impl FairnessMonitor {
         self.watches.values().filter_map(|watch| watch.forwarded?.due_since).min()
     }
 
-    /// Excludes the blocks up to `height` from the fairness check. The monitored backlogs are kept. Otherwise
-    /// a primary could reset them by making this replica lag.
+    /// Excludes the blocks up to `height` from the check that the primary serves all submitters fairly. The
+    /// record of each submitter's waiting commands is kept, so that a primary cannot erase it by making this
+    /// replica lag.
     pub(super) fn skip_to(&mut self, height: Height) {
         self.watches.values_mut().for_each(|watch| watch.height = height);
     }
 
-    /// Returns the submitter whose commands to forward to the primary next: among those that get less than a
-    /// fair share, the one forwarded least recently. Commands that were forwarded after `before` are not sent
-    /// again yet.
+    /// Returns the submitter whose pending commands this replica should forward to the primary next. Among
+    /// the submitters that get less than a fair share of each block, it picks the one whose commands were
+    /// forwarded least recently. A submitter is skipped if its commands were forwarded after the time
+    /// `before`.
     pub(super) fn next_to_forward(&self, before: Option<Millis>) -> Option<ReplicaIndex> {
         let is_due = |watch: &BacklogWatch| watch.is_underserved && watch.forwarded.map(|it| it.at) <= before;
         let due = self.watches.iter().filter(|(_, watch)| is_due(watch));
         due.map(|(submitter, _)| *submitter).min_by_key(|submitter| self.turns.get(submitter))
     }
 
-    /// Returns whether a submitter's forwarded commands still wait behind this replica's own, as they do at
-    /// an honest primary.
+    /// Returns whether the commands that this replica forwarded for `submitter` are still queued behind this
+    /// replica's own commands. An honest primary orders those own commands first.
     pub(super) fn is_queued_behind_own_commands(&self, submitter: ReplicaIndex) -> bool {
         let forwarded = self.watches.get(&submitter).and_then(|watch| watch.forwarded);
         forwarded.is_some_and(|forwarded| forwarded.behind.is_some() && forwarded.due_since.is_none())
@@ -146,7 +151,8 @@ mod tests {
         commands
     }
 
-    /// Commits a block at `height`, and runs the fairness check one second after the previous height's.
+    /// Commits a block at `height` and runs the fairness check. The test clock advances by one second per
+    /// height.
     fn commit(
         fairness: &mut FairnessMonitor,
         pending: &mut Mempool,

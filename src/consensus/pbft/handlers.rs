@@ -145,8 +145,8 @@ impl Machine<Pbft> {
         }
     }
 
-    /// Handles a peer's status (rule PBFT-I2). If the peer has decided a higher block, this replica catches
-    /// up. Otherwise it replies with its own status if the peer is behind or in a different view.
+    /// Handles a peer's status message (rule PBFT-I2). If the peer has decided a higher block, this replica
+    /// catches up. If the peer is behind or in a different view, this replica replies with its own status.
     fn handle_status(
         &mut self,
         now: Millis,
@@ -239,8 +239,8 @@ impl Machine<Pbft> {
     }
 }
 
-/// Returns whether a block refers to its parent without any signatures (rule PBFT-N1). Such signatures would
-/// be neither covered by the block ID nor verified.
+/// Returns whether the parent certificate field of a block has no signatures, as PBFT requires (rule
+/// PBFT-N1). The block ID would not cover such signatures, and no replica would verify them.
 const fn has_unsigned_parent_reference(block: &Block) -> bool {
     block.justify().signatures.is_empty()
 }

@@ -48,13 +48,14 @@ pub enum PbftMessage {
     Decided(#[borsh(deserialize_with = "read_committed_blocks")] Vec<CommittedBlock>),
     /// A non-binding request for a later view (rule PBFT-V7).
     Suspicion(Suspicion),
-    /// A quorum of suspicions (non-binding requests for a later view). A replica sends it ahead of each view
-    /// change that it triggered.
+    /// A quorum's non-binding requests for a later view. If they cause a replica to send a view change, the
+    /// replica sends them first.
     Suspected(SuspicionCertificate),
 }
 
 impl PbftMessage {
-    /// Returns whether this is a fetch response, which votes need not queue behind.
+    /// Returns whether this message is a response to a block fetch. Such messages can be large, so they are
+    /// queued separately from votes.
     #[must_use]
     pub const fn is_bulk(&self) -> bool {
         match self {
@@ -72,7 +73,7 @@ impl PbftMessage {
     }
 }
 
-/// A proposal with the primary's own prepare.
+/// A PBFT pre-prepare message: a proposed block together with the primary's own prepare vote for it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct PrePrepare {
     /// The proposed block.
@@ -81,7 +82,7 @@ pub struct PrePrepare {
     pub prepare: Vote,
 }
 
-/// The header of a prepared block, with the certificate that proves it prepared.
+/// The header of a block, with the certificate that proves that a quorum sent prepare votes for it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct PreparedBlock {
     /// The block's header.
@@ -108,7 +109,7 @@ pub struct ViewChange {
     pub view: View,
     /// The certificate of the sender's newest decided block.
     pub decided: QuorumCertificate,
-    /// The block on top of the decided one that the sender has voted to commit, if any.
+    /// The child of the sender's newest decided block, if the sender has voted to commit one.
     pub prepared: Option<PreparedBlock>,
     /// The replica that requests the view.
     pub sender: ReplicaIndex,
@@ -151,7 +152,7 @@ impl ViewChange {
     }
 }
 
-/// A non-binding request for a later view. It counts only if it arrives on its signer's own link.
+/// A non-binding request for a later view. A replica counts it only if the signer sent it directly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Suspicion {
     /// The requested view.
@@ -244,8 +245,8 @@ pub enum PbftRecord {
     NewView(NewView),
     /// A block that this replica voted to commit in an earlier view. It appears only in checkpoint records.
     Prepared(PreparedBlock),
-    /// The quorum of suspicions (non-binding view change requests) that made this replica request a view. The
-    /// replica's view change record follows.
+    /// A quorum's non-binding view change requests, which made this replica request a later view. The next
+    /// journal record is this replica's view change.
     Suspected(SuspicionCertificate),
 }
 
@@ -254,7 +255,7 @@ pub enum PbftRecord {
 pub struct PbftSafety {
     /// Copies of the journal records that future signatures depend on.
     pub(super) records: Vec<PbftRecord>,
-    /// The newest slot for which each kind of statement was signed.
+    /// The newest consensus slot (view and height) in which this replica signed each kind of message.
     pub(super) signed: Vec<(u8, Slot)>,
     /// This replica's newest checkpoint votes.
     pub(super) checkpoints: Vec<CheckpointVote>,

@@ -9,7 +9,7 @@ use crate::voting::certificate::QuorumCertificate;
 pub(super) struct NewViewSelection<'a> {
     /// The certificate of the highest decided block.
     pub(super) decided: &'a QuorumCertificate,
-    /// The prepared block on top of the decided one, which the primary must propose again.
+    /// The prepared child of the highest decided block, which the new primary must propose again.
     pub(super) reproposal: Option<&'a PreparedBlock>,
 }
 

@@ -30,8 +30,8 @@ impl Machine<Pbft> {
         !self.is_signing_disabled() && self.protocol.target_view() == self.protocol.view
     }
 
-    /// Returns the ID and view of the block at `height`: the newest committed block, or the primary's
-    /// proposal in this view.
+    /// Returns the ID and view of the block at `height`. That block is either the newest committed block or a
+    /// block that the primary proposed in this view.
     fn block_at(&self, height: Height) -> Option<(BlockId, View)> {
         if height == self.tree.committed_height() {
             return Some((self.tree.committed_id(), self.tree.committed_view()));

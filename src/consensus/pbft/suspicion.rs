@@ -31,8 +31,8 @@ impl Machine<Pbft> {
         self.protocol.suspicions.is_enabled = true;
     }
 
-    /// Broadcasts a suspicion (a non-binding request) for `view`, and sends a view change if that completes a
-    /// quorum.
+    /// Broadcasts a suspicion (a non-binding request) for `view`. If a quorum of replicas has now requested
+    /// that view, also sends a binding view change.
     pub(super) fn broadcast_suspicion(&mut self, now: Millis, view: View) {
         if self.may_request_view(view) {
             let suspicion = Suspicion { view, signature: self.signer.sign_suspicion(view) };

@@ -7,9 +7,9 @@ use super::message::{Suspicion, SuspicionCertificate};
 use crate::machine::ViewTimes;
 use quorate_types::{Millis, ReplicaIndex, Signature, View};
 
-/// The lifetime of a suspicion (a non-binding view change request), in multiples of the maximum view timeout.
-/// Its sender repeats it while the problem lasts, and expiry keeps unrelated outages from adding up to a
-/// quorum.
+/// How long a non-binding view change request stays valid, in multiples of the maximum view timeout. Its
+/// sender repeats it while the problem lasts. Requests expire so that those from unrelated outages do not add
+/// up to a quorum.
 const LIFETIME_IN_MAX_TIMEOUTS: u64 = 2;
 
 /// The minimum lifetime of a suspicion (a non-binding view change request), in multiples of the initial view
@@ -26,7 +26,7 @@ pub(super) struct Suspicions {
     /// received.
     pub(super) newest: BTreeMap<ReplicaIndex, (Suspicion, Millis)>,
     lifetime: Millis,
-    /// The suspicion certificate that most recently made this replica request a view.
+    /// The most recent quorum of non-binding view change requests that made this replica send a view change.
     pub(super) certificate: Option<SuspicionCertificate>,
 }
 

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use crate::machine::{TimerAdjustment, ViewTimes};
 use quorate_types::{CommitteeSize, Digest, Millis, ReplicaIndex, View};
 
-/// The number of progress checks per view timeout. A lost message then costs only part of the timeout.
+/// How many times per view timeout a replica checks for new commits, and resends its messages if there are
+/// none. A lost message then delays consensus by only part of the timeout.
 const CHECKS_PER_VIEW_TIMEOUT: u64 = 4;
 
 /// How many view timeouts a submitter's oldest command may wait while other commands are committed.
@@ -33,7 +34,7 @@ pub(super) struct ProgressTimers {
     oldest: BTreeMap<ReplicaIndex, (Digest, Millis)>,
 }
 
-/// The result of a progress check.
+/// The result of a periodic check of whether the primary is committing pending commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ProgressCheck {
     /// Whether nothing was committed since the last check.
@@ -75,7 +76,8 @@ impl ProgressTimers {
         self.timer_adjustment = caution;
     }
 
-    /// Returns how long a command may wait while others are committed.
+    /// Returns how long a command may stay pending while other commands are committed, before the primary is
+    /// suspected of censoring it.
     pub(super) fn max_command_wait(&self, view: View) -> Millis {
         self.view_timeout(view).times(MAX_COMMAND_WAIT_TIMEOUTS)
     }

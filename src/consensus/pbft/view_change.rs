@@ -93,8 +93,8 @@ impl Machine<Pbft> {
             && self.signer.last_signed_slot(StatementKind::ViewChange).view < view
     }
 
-    /// Returns this replica's view change for a view that has not started, preceded by the suspicion
-    /// certificate that triggered it.
+    /// Returns this replica's view change message for a view that has not started yet. If a quorum of
+    /// non-binding view change requests triggered that message, their certificate comes first.
     pub(super) fn own_view_change(&self) -> Vec<Message> {
         let Some(change) =
             self.protocol.last_view_change.as_ref().filter(|change| change.view > self.protocol.view)
@@ -181,8 +181,8 @@ impl Machine<Pbft> {
         Ok(())
     }
 
-    /// Requests a view change's prepared block if this replica leads that view and lacks the block. It may
-    /// have to propose the block again.
+    /// Requests the prepared block that `change` names, if this replica is the primary of the requested view
+    /// and lacks the block. As primary, it may have to propose the block again.
     fn request_prepared_block(&mut self, from: ReplicaIndex, change: &ViewChange) {
         if let Some(prepared) = change.prepared.as_ref().filter(|prepared| !self.has_block(prepared))
             && self.primary(change.view) == self.me

@@ -33,7 +33,8 @@ pub(crate) struct Archive {
     uncommitted: BTreeMap<BlockId, (Height, EntryLocation)>,
 }
 
-/// The locations of a committed block and of its certificate. In a checkpoint record they are the same entry.
+/// The journal locations of a committed block and of its certificate. For a block inside a checkpoint record,
+/// both locations are the same.
 #[derive(Clone, Copy, Debug)]
 struct BlockLocation {
     block: EntryLocation,
@@ -53,7 +54,7 @@ pub enum ArchiveError {
     #[error("the journal's entries for the checkpoint at height {0} do not match the certified snapshot")]
     NotTheSnapshot(Height),
     /// The blocks have been pruned, so the requester must start from a checkpoint.
-    #[error("the journal no longer holds blocks up to height {through}")]
+    #[error("the journal no longer holds the blocks at or below height {through}")]
     Pruned {
         /// The highest pruned height.
         through: Height,
@@ -105,8 +106,8 @@ impl Archive {
         }
     }
 
-    /// Indexes a block like [`Self::move_block`], when a checkpoint record is read at startup. That record
-    /// may hold the only copy of a committed block.
+    /// Indexes a block from a checkpoint record that is read at startup. Works like [`Self::move_block`],
+    /// except that the record may hold the only copy of a committed block.
     pub(crate) fn restore_block(&mut self, block: &Block, is_committed: bool, location: EntryLocation) {
         if block.height() > self.below {
             self.move_block(block, location);
@@ -121,7 +122,8 @@ impl Archive {
         self.below
     }
 
-    /// Continues the index above `height`. If that would leave a gap, the lower blocks are dropped.
+    /// Makes the index continue with the block after `height`. If the index does not reach `height` yet, its
+    /// older blocks are dropped, so that it has no gap.
     pub(crate) fn continue_above(&mut self, height: Height) {
         if height > self.newest_height() {
             self.committed.clear();
@@ -143,8 +145,8 @@ impl Archive {
         usize::try_from(above).ok().filter(|index| *index < self.committed.len())
     }
 
-    /// Reads the requested blocks, lowest first, up to the response limits. The indexed journal entries must
-    /// hold the records' canonical encoding.
+    /// Reads the blocks that a peer requested, lowest first, up to the count and size limits of one response.
+    /// Each indexed journal entry must hold the canonical encoding of a consensus record.
     ///
     /// # Errors
     /// Returns [`ArchiveError::Pruned`] if the first requested block was removed. Any other error indicates a

@@ -35,11 +35,12 @@ pub struct CheckpointRecord {
 /// One journal entry of a checkpoint record.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) enum CheckpointRecordPart {
-    /// The first entry of a checkpoint record. It also starts a new segment.
+    /// The first entry of a checkpoint record. It also starts a new segment file of the journal.
     Begin(StableCheckpoint),
     /// The next chunk of the snapshot.
     Chunk(Arc<[u8]>),
-    /// The next of the application's own journal records (notes) that the checkpoint preserves.
+    /// One of the application's own journal records, copied into the checkpoint record so that it survives
+    /// pruning.
     Note(Vec<u8>),
     /// A block above the checkpoint. Blocks are written lowest first.
     Block {
@@ -56,8 +57,8 @@ pub(crate) enum CheckpointRecordPart {
     Pbft(Box<PbftSafety>),
 }
 
-/// The messages that a replica has signed and the certificates it relied on, to the extent that they
-/// constrain what it may sign later.
+/// The state that keeps a replica from signing conflicting messages after a restart: the relevant messages
+/// that it has signed, and the certificates that it relied on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProtocolSafetyState {
     /// The safety state for either HotStuff variant.
@@ -73,8 +74,8 @@ pub struct HotStuffSafety {
     pub(crate) vote: Option<Vote>,
     /// This replica's newest timeout.
     pub(crate) timeout: Option<Timeout>,
-    /// This replica's proposal in the current view. Its block is among the stored blocks above the
-    /// checkpoint.
+    /// This replica's proposal in the current view. The proposed block is stored separately in the same
+    /// checkpoint record.
     pub(crate) proposal: Option<(BlockId, StoredProposal)>,
     /// The newest view in which this replica proposed.
     pub(crate) proposed: View,

@@ -100,15 +100,16 @@ pub struct ConsensusHistory<D> {
     checkpoint_records: VecDeque<StoredCheckpointRecord>,
     /// Whether the journal still starts at the first block.
     is_complete: bool,
-    /// The locations of the application's journal records (notes) that recovery would return. They stay on
-    /// disk, because between two checkpoint records they can be far larger than the state.
+    /// The locations of the application's own journal records that a restart would replay. The records
+    /// themselves stay on disk, because those between two checkpoints can be far larger than the
+    /// application's state.
     notes: Vec<EntryLocation>,
     /// The application's snapshots that have no certificate yet.
     pending_snapshots: VecDeque<PendingSnapshot>,
     /// The height above which the application still needs blocks, or `None` if it needs none.
     keep_above: Option<Height>,
-    /// The number of checkpoint records kept beyond the usual two at the last checkpoint, because peers were
-    /// downloading the oldest snapshot.
+    /// How many checkpoint records beyond the normal two were kept when the journal was last pruned, because
+    /// peers were still downloading the oldest snapshot.
     retained_for_peers: usize,
     /// The number of failed segment removals since startup, and the most recent error.
     failed_removals: Option<(u64, JournalError)>,
@@ -213,8 +214,8 @@ impl<D: Disk> ConsensusHistory<D> {
         self.journal.sync()
     }
 
-    /// Holds the application's snapshot at `height`, and the application's journal records (`notes`) to keep
-    /// with it, until the checkpoint is certified.
+    /// Stages the application's snapshot at `height`: keeps it in memory until its checkpoint is certified.
+    /// `notes` are the application's own journal records to store with the snapshot.
     pub fn stage_snapshot(&mut self, height: Height, snapshot: StateSnapshot, notes: Vec<Vec<u8>>) {
         self.pending_snapshots.retain(|named| named.height != height);
         self.pending_snapshots.push_back(PendingSnapshot {
@@ -233,9 +234,10 @@ impl<D: Disk> ConsensusHistory<D> {
         self.keep_above = Some(height);
     }
 
-    /// Durably writes the checkpoint record for a staged snapshot, and removes data older than the previous
-    /// checkpoint record. Returns `false` if the snapshot is no longer staged or a block above it cannot be
-    /// read. In that case the previous checkpoint record and everything after it are kept.
+    /// Durably writes the checkpoint record for a snapshot that was passed to [`Self::stage_snapshot`], and
+    /// removes data older than the previous checkpoint record. Returns `false` if the snapshot is no longer
+    /// in memory or a block above it cannot be read. In that case the previous checkpoint record and
+    /// everything after it are kept.
     ///
     /// # Errors
     /// Returns the same [`JournalError`]s as [`Journal::append`].
@@ -260,7 +262,8 @@ impl<D: Disk> ConsensusHistory<D> {
     }
 
     /// Loads the snapshot of the checkpoint record at `height` so that the application can reset to it, and
-    /// discards all staged snapshots. Returns `None` if there is no such record.
+    /// discards all snapshots that are still waiting for a certificate. Returns `None` if there is no such
+    /// record.
     ///
     /// # Errors
     /// Returns [`ArchiveError`] on a disk fault.
@@ -344,11 +347,11 @@ impl<D: Disk> ConsensusHistory<D> {
         Ok(true)
     }
 
-    /// Copies the application's journal records (notes) into the checkpoint record: those staged with the
-    /// snapshot, and all later ones. Returns their new locations.
+    /// Copies the application's own journal records into a new checkpoint record: those that were saved with
+    /// the snapshot, and all later ones. Returns their new locations.
     ///
-    /// An unreadable note is an error. Notes record what this replica signed, which would be lost when the
-    /// older checkpoint record is pruned.
+    /// An unreadable record is an error. These records show what this replica signed, and would be lost when
+    /// the older checkpoint record is pruned.
     fn copy_notes(&mut self, named: &PendingSnapshot) -> Result<Vec<EntryLocation>, JournalError> {
         let mut locations = Vec::with_capacity(named.notes.len() + self.notes.len() - named.notes_before);
         for note in &named.notes {
@@ -380,8 +383,9 @@ impl<D: Disk> ConsensusHistory<D> {
         self.journal.append(CHECKPOINT_RECORD, &payload)
     }
 
-    /// Prunes the journal to two recovery points (checkpoint records or the first block). Keeps more, up to a
-    /// limit, while the application needs them or a peer is downloading the oldest snapshot.
+    /// Removes old journal segments, keeping the two newest points from which a replica can restart
+    /// (checkpoint records or the first block). Keeps more of them, up to a limit, while the application
+    /// needs their blocks or a peer is downloading the oldest snapshot.
     fn prune_old_segments(&mut self) -> Result<(), JournalError> {
         self.retained_for_peers = 0;
         loop {
@@ -451,8 +455,9 @@ impl<D: Disk> ConsensusHistory<D> {
         }
     }
 
-    /// Answers a chunk request with as many chunks as fit, or with a newer checkpoint if the requested one
-    /// was pruned. A snapshot is retained while peers download it, up to a limit.
+    /// Answers a chunk request with as many snapshot chunks as fit into one response, or with a newer
+    /// checkpoint if the requested one was pruned. A snapshot is retained while peers download it, up to a
+    /// limit.
     ///
     /// # Errors
     /// Returns [`ArchiveError`] on a local disk fault. The requesting peer is not at fault.
@@ -504,9 +509,9 @@ impl<D: Disk> ConsensusHistory<D> {
         self.archive.read_all_blocks_above(&self.journal, above)
     }
 
-    /// Returns the newest checkpoint record at or below `height`. Only records after which all blocks are
-    /// available count. If none qualifies and blocks have been pruned, returns the oldest record that counts.
-    /// If nothing has been pruned, returns `None` in that case.
+    /// Returns the newest checkpoint record at or below `height`. A record is usable only if all later blocks
+    /// are still stored. Without a usable record at or below `height`, the result is the oldest usable
+    /// record, or `None` if the blocks can still be replayed from the first one.
     ///
     /// # Errors
     /// Returns [`ArchiveError`] on a disk fault.
@@ -534,8 +539,8 @@ impl<D: Disk> ConsensusHistory<D> {
         Ok(CheckpointRecord { checkpoint: base.checkpoint.clone(), snapshot })
     }
 
-    /// Returns the numbers of retained blocks, checkpoint records, notes and segments. All are bounded as
-    /// long as checkpoints keep becoming stable.
+    /// Returns how many blocks, checkpoint records, application records and segment files the journal
+    /// retains. All are bounded as long as a quorum keeps certifying checkpoints.
     #[must_use]
     pub fn retention_stats(&self) -> HistoryStats {
         HistoryStats {
@@ -559,15 +564,15 @@ fn read_chunk<D: Disk>(
     }
 }
 
-/// The amount of data that a history retains.
+/// The amount of data that a replica's consensus journal retains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HistoryStats {
     /// The number of committed blocks that can be read back.
     pub blocks: usize,
     /// The number of checkpoint records.
     pub bases: usize,
-    /// The number of checkpoint records kept beyond the usual two, because peers are downloading the oldest
-    /// snapshot.
+    /// The number of checkpoint records kept in addition to the two that are normally retained, because peers
+    /// are downloading the oldest snapshot.
     pub held: usize,
     /// The number of the application's journal records that recovery would return.
     pub notes: usize,

@@ -27,7 +27,7 @@ pub const CHECKPOINT_RECORD: u8 = 3;
 /// A consensus record in the journal.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum ConsensusRecord {
-    /// A block that this replica votes for, proposes, or has fetched as part of a certified chain.
+    /// A block that this replica proposed, voted for, or fetched as part of a certified chain.
     Block(Arc<Block>),
     /// A proposal by this replica. Its block is stored in an earlier record.
     Proposal {

@@ -20,16 +20,18 @@ impl CheckpointOffers {
         self.by_peer.insert(by, checkpoint);
     }
 
-    /// Withdraws a peer's offer, because the peer has since delivered some of the requested data.
+    /// Discards the checkpoint that a peer offered in place of pruned data, because the peer has since
+    /// delivered some of that data.
     pub(crate) fn withdraw_offer(&mut self, by: ReplicaIndex) {
         self.by_peer.remove(&by);
     }
 
-    /// Returns the (f + 1)-th highest checkpoint that peers offer above height `above`, where `one_honest` is
-    /// f + 1. Returns `None` if fewer peers offer one.
+    /// Returns the (f + 1)-th highest of the checkpoints above height `above` that peers have offered for
+    /// state transfer. `one_honest` is f + 1. Returns `None` if fewer than f + 1 peers have offered such a
+    /// checkpoint.
     ///
     /// The result is no higher than some honest peer's offer, so a faulty peer cannot make this replica wait
-    /// for a state that only that peer has.
+    /// for a state that no other replica has.
     pub(crate) fn highest_trusted_checkpoint(
         &self,
         above: Height,

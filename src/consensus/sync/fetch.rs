@@ -15,8 +15,8 @@ use crate::{
 use quorate_types::{Height, Millis, ReplicaIndex};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// The number of consecutive missing or useless fetch responses at which a peer's backoff stops growing. The
-/// peer is then skipped for 15 turns.
+/// The number of consecutive missing or useless fetch responses at which a peer's backoff stops growing. At
+/// that maximum, the round-robin over peers skips the peer 15 times.
 const MAX_CONSECUTIVE_MISSES: u32 = 5;
 
 /// A fetched block with its verified certificate.
@@ -25,8 +25,8 @@ pub(crate) type CertifiedBlock = (Arc<Block>, Verified<QuorumCertificate>);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BlockFetcher {
     wanted: Option<ActiveFetch>,
-    /// The peer that was asked last. Like `misses`, which tracks peers whose latest responses were missing or
-    /// invalid, it persists across fetch targets.
+    /// The peer that was most recently asked for blocks. It is kept when a new fetch starts, as is the
+    /// per-peer backoff in `misses`.
     last_asked: Option<ReplicaIndex>,
     misses: BTreeMap<ReplicaIndex, FetchBackoff>,
 }
@@ -45,16 +45,16 @@ struct ActiveFetch {
     /// The most recent request, or `None` if the next request is due.
     awaited: Option<PendingBlockRequest>,
     outstanding: BTreeMap<ReplicaIndex, OutstandingBlockRequests>,
-    /// The number of requests since the last useful response.
+    /// The number of block requests sent since a response last delivered a missing block.
     requests_without_progress: usize,
-    /// The height up to which useful responses have delivered blocks.
+    /// The height of the highest block that peers have delivered in this fetch.
     reached: Option<Height>,
     /// The checkpoints offered by peers that have pruned the blocks.
     offers: CheckpointOffers,
 }
 
-/// The most recent block request. The next peer is not asked until the deadline, even if this one has
-/// responded. Otherwise peers with useless responses would be asked again as fast as they respond.
+/// The most recent block request. If the response is useless, the next peer is still not asked before this
+/// request's deadline. Otherwise faulty peers could trigger requests as fast as they respond.
 #[derive(Clone, Copy, Debug)]
 struct PendingBlockRequest {
     peer: ReplicaIndex,
@@ -102,8 +102,8 @@ impl BlockFetcher {
     }
 
     /// Returns the next request for blocks above `committed` and the peer to send it to, if a request is due.
-    /// Rotates through the certificate's signers other than this replica. A peer that missed its recent turns
-    /// is skipped for a while.
+    /// Requests go round-robin to the peers that signed the target block's certificate. A peer that failed to
+    /// answer its recent requests is skipped for a while.
     pub(crate) fn next_request(
         &mut self,
         me: ReplicaIndex,
@@ -161,8 +161,8 @@ impl BlockFetcher {
         misses.turns_to_skip = (1 << (misses.in_a_row - 1)) - 1;
     }
 
-    /// Records a response, and returns whether the peer had an outstanding request. Each request admits one
-    /// response.
+    /// Records a peer's response to a block request, and returns whether a request to that peer was
+    /// outstanding. Only one response is accepted per request.
     pub(crate) fn record_response(&mut self, from: ReplicaIndex) -> bool {
         let Some(wanted) = &mut self.wanted else { return false };
         let Some(owed) = wanted.outstanding.get_mut(&from).filter(|owed| owed.answers > 0) else {
@@ -194,8 +194,8 @@ impl BlockFetcher {
     }
 
     /// Records a response that contained only blocks that this replica already has. `leads_to` is the height
-    /// of its last block. If that is higher than any earlier response reached, the next scheduled request
-    /// continues from there.
+    /// of the response's last block. If no earlier response reached that height, the next request asks for
+    /// the blocks above it.
     pub(crate) fn record_no_new_blocks(&mut self, from: ReplicaIndex, leads_to: Option<Height>) {
         let Some(wanted) = self.wanted.as_mut() else { return };
         if leads_to > wanted.reached {
@@ -216,8 +216,8 @@ impl BlockFetcher {
         }
     }
 
-    /// Records that a peer has pruned the requested blocks and offers `checkpoint` instead. Returns the
-    /// checkpoint to start from once enough peers have made offers that one of them must be honest (rule
+    /// Records that a peer has pruned the requested blocks and offers `checkpoint` instead. Once f + 1 peers
+    /// have offered checkpoints, returns the checkpoint whose snapshot this replica should download (rule
     /// CONS-K4).
     pub(crate) fn record_pruned(
         &mut self,
@@ -237,7 +237,8 @@ impl BlockFetcher {
     }
 }
 
-/// Returns the target's view and height. Both are needed, because in PBFT one view spans many heights.
+/// Returns the view and height of the certified block to fetch. Both are needed, because in PBFT one view
+/// spans many heights.
 fn slot(target: &Verified<QuorumCertificate>) -> Slot {
     Slot { view: target.get().view, height: target.get().height }
 }
@@ -271,9 +272,11 @@ mod tests {
         Verified::new_unchecked(StableCheckpoint { certificate, qc: qc(height.number()) })
     }
 
-    /// Returns the checkpoint height that a fetch far behind its target switches to within `asked` requests.
-    /// Each peer responds with a checkpoint at its height in `names`, or with the next block if its entry is
-    /// `None`.
+    /// Simulates a block fetch of up to `asked` requests. Returns the height of the checkpoint that the
+    /// fetcher decides to download instead of blocks, if any.
+    ///
+    /// `names` has one entry per peer: the height of the checkpoint that the peer offers, or `None` if the
+    /// peer sends the next block.
     fn chosen_checkpoint_height(names: [Option<u64>; 5], asked: usize) -> Option<u64> {
         let mut fetch = BlockFetcher::default();
         fetch.set_target(&Verified::new_unchecked(qc(1_000)));

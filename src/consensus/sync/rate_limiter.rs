@@ -43,7 +43,7 @@ impl RateLimiter {
         paid.is_none_or(|paid| *paid <= now.plus(credit))
     }
 
-    /// Charges a peer for a response with `bytes` bytes of blocks or chunks.
+    /// Counts a response with `bytes` bytes of blocks or snapshot chunks against a peer's rate limit.
     pub(crate) fn charge(&mut self, now: Millis, to: ReplicaIndex, answer: ResponseKind, bytes: usize) {
         let least = match answer {
             ResponseKind::Certificates | ResponseKind::Committed | ResponseKind::Checkpoint => {
@@ -56,7 +56,8 @@ impl RateLimiter {
         *paid = now.max(*paid).plus(price.max(least));
     }
 
-    /// Returns whether a peer may receive this kind of response now, and charges the peer if so.
+    /// Returns whether a peer may receive this kind of response now. If so, counts the response against the
+    /// peer's rate limit.
     pub(crate) fn admit(
         &mut self,
         now: Millis,
@@ -77,7 +78,7 @@ mod tests {
     use super::{RateLimiter, ResponseKind};
     use quorate_types::{Millis, ReplicaIndex};
 
-    /// Tests CONS-L3.
+    /// Tests the per-peer rate limit on responses (rule CONS-L3).
     #[test]
     fn a_flooding_peer_is_limited_per_response_kind_without_delaying_other_peers() {
         let mebibyte = 1 << 20;

@@ -45,14 +45,16 @@ struct SnapshotDownload {
     peers: BTreeMap<ReplicaIndex, TransferPeerStats>,
     /// The most recent request, or `None` if the next request is due.
     awaited: Option<PendingChunkRequest>,
-    /// The latest request to each peer, until the peer delivers a new chunk.
+    /// The latest chunk request sent to each peer. An entry is removed when that peer delivers a missing
+    /// chunk.
     open_requests: BTreeMap<ReplicaIndex, ChunkRequest>,
     asked_last: Option<ReplicaIndex>,
     /// The newer checkpoints offered by peers that have pruned this snapshot.
     offers: CheckpointOffers,
 }
 
-/// The peer that was asked last, and the deadline after which the next peer is asked.
+/// An outstanding request for snapshot chunks: the peer that it was sent to, and the deadline after which
+/// another peer is asked.
 #[derive(Clone, Copy, Debug)]
 struct PendingChunkRequest {
     peer: ReplicaIndex,
@@ -143,8 +145,8 @@ impl StateTransfer {
         self.target.as_ref()?.awaited.map(|awaited| awaited.deadline)
     }
 
-    /// Processes a response with chunks. The next request is only sent before the deadline if the response
-    /// contained a missing chunk.
+    /// Processes a peer's response with snapshot chunks. If it contains a missing chunk, the next request is
+    /// due immediately. Otherwise the next request waits until the current one times out.
     pub(crate) fn receive_chunks(&mut self, from: ReplicaIndex, answer: Chunks) -> ChunkResponseOutcome {
         let Some(target) = self.target.as_mut() else { return ChunkResponseOutcome::Unsolicited };
         let checkpoint = *target.checkpoint.get().checkpoint();
@@ -188,9 +190,9 @@ impl StateTransfer {
         is_open
     }
 
-    /// Records that a peer has pruned the snapshot and offers a newer checkpoint. Once an honest peer must be
-    /// among those that made offers, the transfer switches to a newer checkpoint. The offers are kept,
-    /// because the new target may also have been pruned.
+    /// Records that a peer has pruned the snapshot that is being downloaded, and offers a newer checkpoint
+    /// instead. Once f + 1 peers have offered one, the download switches to a newer checkpoint. The offers
+    /// are kept after the switch, because that checkpoint may have been pruned too.
     pub(crate) fn record_pruned(&mut self, from: ReplicaIndex, newer: &Verified<StableCheckpoint>) {
         let Some(target) = self.target.as_mut() else { return };
         target.offers.record_offer(from, newer.clone());

@@ -100,8 +100,8 @@ pub(crate) fn statement<T: BorshSerialize>(committee: &Committee, kind: Statemen
     statement_bytes(kind, &committee.consensus_domain(), &body)
 }
 
-/// A quorum's votes for one block in one view. The view and block identify it, so certificates with different
-/// signers are equivalent.
+/// A quorum's votes for one block in one view. Two certificates for the same view and block are equivalent,
+/// even if their signers differ.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct QuorumCertificate {
     /// The view of the votes.
@@ -214,8 +214,8 @@ impl Verified<TimeoutCertificate> {
     }
 }
 
-/// Returns the bytes to sign for a suspicion, which is a non-binding view change request (rule PBFT-V7).
-/// Their prefix differs from that of every statement and document.
+/// Returns the bytes to sign for a non-binding view change request (rule PBFT-V7). They start with a unique
+/// prefix, so the signature is not valid for any other message or document.
 pub(crate) fn suspicion_bytes(committee: &Committee, view: View) -> Vec<u8> {
     borsh::to_vec(&(b"quorate/suspicion/1\0", committee.consensus_domain(), view))
         .expect("writing to memory does not fail")

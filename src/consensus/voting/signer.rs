@@ -24,7 +24,7 @@ pub(crate) struct ConsensusSigner {
     committee: Arc<Committee>,
     me: ReplicaIndex,
     key: SecretKey,
-    /// The newest signed slot for each kind of statement.
+    /// The newest consensus slot (view and height) in which this replica signed each kind of message.
     newest: BTreeMap<StatementKind, Slot>,
     /// This replica's newest checkpoint votes.
     checkpoints: BTreeMap<Height, CheckpointVote>,
@@ -43,17 +43,20 @@ impl ConsensusSigner {
         &self.committee
     }
 
-    /// Returns the newest slot for which a statement of `kind` was signed, or the zero slot if there is none.
+    /// Returns the newest consensus slot (view and height) in which this replica signed a message of `kind`,
+    /// or view 0 and height 0 if there is none.
     pub(crate) fn last_signed_slot(&self, kind: StatementKind) -> Slot {
         self.newest.get(&kind).copied().unwrap_or_default()
     }
 
-    /// Returns the newest slot in which any statement other than a checkpoint vote was signed.
+    /// Returns the newest consensus slot (view and height) in which this replica signed any message other
+    /// than a checkpoint vote.
     pub(crate) fn signed_slot(&self) -> Slot {
         self.newest.values().max().copied().unwrap_or_default()
     }
 
-    /// Signs the only statement of `kind` for `slot`. Panics if this or a later slot is already signed.
+    /// Signs a message of `kind` for `slot`. Panics if a message of that kind was already signed for this
+    /// slot or a later one.
     pub(crate) fn sign<T: BorshSerialize>(&mut self, kind: StatementKind, slot: Slot, body: &T) -> Signature {
         assert!(
             self.last_signed_slot(kind) < slot,
@@ -84,7 +87,8 @@ impl ConsensusSigner {
         *newest = slot.max(*newest);
     }
 
-    /// Returns the newest signed slot of each kind, to store in a checkpoint record (rule CONS-K3).
+    /// Returns the newest consensus slot (view and height) in which each kind of message was signed, to store
+    /// in a checkpoint record (rule CONS-K3).
     pub(crate) fn export_signed_slots(&self) -> Vec<(u8, Slot)> {
         self.newest.iter().map(|(kind, slot)| (*kind as u8, *slot)).collect()
     }
@@ -107,8 +111,8 @@ impl ConsensusSigner {
         mine && self.last_signed_slot(kind) < Slot::for_statement(kind, qc.view, qc.height)
     }
 
-    /// Signs this replica's only vote for a checkpoint (rule CONS-K1). Returns `None` if it has already
-    /// signed this or a greater height.
+    /// Signs this replica's vote for a checkpoint (rule CONS-K1). Returns `None` if it has already signed a
+    /// checkpoint at the same or a greater height.
     pub(crate) fn sign_checkpoint(&mut self, checkpoint: Checkpoint) -> Option<CheckpointVote> {
         if checkpoint.height <= self.checkpoint_height() {
             return None;

@@ -22,7 +22,8 @@ fn shadow_genesis(acts_as_well: bool) -> Genesis {
     genesis
 }
 
-/// Returns how a replica scored each shadow-mode plan, together with the plan's cycle number.
+/// Returns the outcome that a replica recorded for each shadow-mode plan after evaluating it against the
+/// metrics, together with the plan's cycle number.
 fn scores(cluster: &CycleTestCluster, index: usize) -> Vec<(u64, AdviceOutcome)> {
     let score = |change: &FoldChange| {
         let FoldChange::AdviceScored { advice, regret, .. } = change else { return None };

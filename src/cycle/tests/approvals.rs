@@ -20,8 +20,9 @@ fn source(name: &str) -> SourceId {
     SourceId::new(name).expect("a valid name")
 }
 
-/// Returns a genesis with a high-risk policy on the engine's backlog. Its witness (a second policy that must
-/// also fire) reads complaints from another owner's help desk. Operators have five minutes to approve.
+/// Returns a genesis with a high-risk policy on a workflow engine's backlog. The policy acts only if a second
+/// policy also fires, which counts complaints at another owner's help desk. Operators have five minutes to
+/// approve a plan.
 fn high_risk_genesis() -> Genesis {
     let mut genesis = genesis();
     let mut witness = genesis.policies[0].clone();

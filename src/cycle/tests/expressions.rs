@@ -16,8 +16,8 @@ use quorate_documents::{
 use quorate_knowledge::log::change::{FoldChange, PlanEffect};
 use quorate_types::{Millis, Quantity, SourceId};
 
-/// Returns a genesis in which `backlog / workers > 5` adds three slots. After a minute without data, the
-/// fallback sets eight slots.
+/// Returns a genesis whose policy adds three worker slots if `backlog / workers > 5`. After a minute without
+/// data, the policy's fallback action sets eight slots.
 fn backlog_per_worker_genesis() -> Genesis {
     let steps = vec![
         ExpressionStep::Input(0),

@@ -25,7 +25,8 @@ use quorate_types::{Digest, Millis, Quantity, SourceId, UnixMillis, WindowIndex}
 
 const EXAMPLE: &str = include_str!("../../../examples/policies/fleet.toml");
 
-/// Returns a TOML target table for these DAGs. A name that ends in `?` is in shadow mode.
+/// Returns the TOML that declares these Airflow DAGs as targets. A DAG whose name ends in `?` is put in
+/// shadow mode.
 fn dags(names: &str) -> String {
     let row = |name: &str| match name.strip_suffix('?') {
         Some(name) => format!("{{ dag_id = '{name}', mode = 'shadow' }},"),
@@ -44,7 +45,8 @@ fn genesis(policies: &str, names: &str) -> Genesis {
     file.genesis(&completion).expect("it is complete")
 }
 
-/// A cluster whose agent applies every plan, unless it is down.
+/// A test cluster whose targets are Airflow DAGs. Its simulated agent applies every plan, unless the test
+/// marks the agent as down.
 struct DagFleetFixture {
     cluster: CycleTestCluster,
     window: u64,

@@ -13,7 +13,7 @@ use quorate_knowledge::{
 };
 use quorate_types::{Digest, Millis, UnixMillis};
 
-/// Returns a genesis in which the backlog must persist for two windows.
+/// Returns a genesis whose policy fires only after the backlog has been over its threshold for two windows.
 fn two_window_hold_genesis() -> Genesis {
     let mut genesis = genesis();
     let Condition::Threshold { hold, .. } = &mut genesis.policies[0].condition else { panic!("a threshold") };

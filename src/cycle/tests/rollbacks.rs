@@ -42,9 +42,9 @@ fn a_harmful_plan_is_rolled_back_and_its_policys_cooldown_doubles() {
     assert_eq!(effects.collect::<Vec<_>>(), [PlanEffect::Worse; 4], "the rollbacks did not help either");
 }
 
-/// Returns how many consecutive plans try to roll back the first plan, while the backlog keeps growing. The
-/// agent applies the first plan. Each entry of `answers` lists the receipts for one later plan, in order, and
-/// the last entry is reused for all further plans.
+/// Simulates a plan that the agent applies while the backlog keeps growing, and returns how many consecutive
+/// plans then try to roll it back. Entry i of `answers` lists the receipts that the agent sends for the i-th
+/// later plan. The last entry is reused for all further plans.
 fn count_rollback_attempts(answers: &[&[ReceiptOutcome]]) -> usize {
     let mut genesis = genesis();
     genesis.targets[0].plans_per_hour = 10;

@@ -26,14 +26,14 @@ use quorate_types::Digest;
 /// file name takes 14 of them.
 const MAX_SOCKET_DIRECTORY_BYTES: usize = 107 - "/.s.PGSQL.5432".len();
 
-/// The server's connection limit. Each replica's store uses one connection, so this is enough for 13 replicas
-/// plus dashboards.
+/// The Postgres server's connection limit. Each replica uses one connection, so this is enough for 13
+/// replicas plus dashboards.
 const MAX_CONNECTIONS: u16 = 200;
 
 /// The file locks that prevent two servers from using the same directory.
 #[derive(Debug)]
 pub(super) struct Locks {
-    /// The lock of the process that starts the server. It is released when that process dies.
+    /// The lock held by the process that starts the Postgres server. It is released when that process dies.
     _owner: File,
     /// The lock that the child processes working on the directory inherit. It is released when the last of
     /// them exits.
@@ -49,8 +49,9 @@ impl Locks {
     }
 }
 
-/// The data directory of a private server. The server's user owns the directory, `cluster/` and, if its path
-/// is short enough, `socket/`. This process's user owns `lock` and `postgres.log`.
+/// The data directory of the Postgres server that `quorate dev` runs. The Postgres user owns the directory
+/// and its `cluster/` and `socket/` subdirectories. (`socket/` is used only if its path is short enough for a
+/// Unix socket.) This process's user owns `lock` and `postgres.log`.
 #[derive(Debug)]
 pub(super) struct PostgresDirectory {
     pub(super) data_dir: PathBuf,
@@ -77,8 +78,8 @@ impl PostgresDirectory {
         Ok(Self { cluster: data_dir.join("cluster"), data_dir, socket, user })
     }
 
-    /// Locks the directory. Fails if a live process owns it, and waits for the remaining child processes of a
-    /// dead owner.
+    /// Locks the Postgres data directory. Fails if a running process holds the lock. If the previous holder
+    /// has died, waits for its remaining child processes to exit.
     pub(super) async fn lock(&self) -> Result<Locks, PostgresError> {
         let owner = self.open_lock("lock")?;
         if !try_lock(&owner, &self.data_dir)? {
@@ -228,8 +229,8 @@ fn socket_directory(data_dir: &Path) -> PathBuf {
     PathBuf::from("/tmp").join(format!("quorate-{}", &digest[..16]))
 }
 
-/// Creates a directory that only the server's user can access. Rejects an existing one with another owner,
-/// because any user could have created it first in `/tmp`.
+/// Creates a directory that only the Postgres user can access. Rejects an existing directory that belongs to
+/// another user, because anyone could have created it first in `/tmp`.
 pub(super) fn ensure_private_directory(directory: &Path, user: ServerUser) -> Result<(), PostgresError> {
     match fs::create_dir(directory) {
         Ok(()) => set_owner_and_mode(directory, user, 0o700)?,

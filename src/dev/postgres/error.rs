@@ -34,7 +34,7 @@ pub enum PostgresError {
         uid: u32,
     },
     /// Another process is running a server on this directory.
-    #[error("another process is already running the Postgres in {0}")]
+    #[error("another process is already running a Postgres server in the directory {0}")]
     InUse(PathBuf),
     /// One of the server's directories belongs to another user.
     #[error("{folder} does not belong to the user that Postgres runs as (uid {uid})")]

@@ -14,8 +14,9 @@ use super::{
     programs::Binaries,
 };
 
-/// The helper's shell script. It waits for the pipe to close, then stops the server, gracefully at first. It
-/// removes the empty socket directory and, if `$4` is set, the whole data directory.
+/// The shell script of the helper process that shuts Postgres down. It waits until this process closes the
+/// script's standard input, then stops the server, gracefully at first. It removes the empty socket directory
+/// and, if `$4` is set, the whole data directory.
 ///
 /// `pg_ctl` finds the server by the PID file in its directory, so it does nothing if the server has already
 /// exited. The script's standard output is a lock file in the data directory. Holding that lock prevents a
@@ -36,7 +37,8 @@ pub(super) enum DataLifetime {
     Temporary,
 }
 
-/// The server and the helper that stops it. Dropping this value closes the pipe, which stops both.
+/// The Postgres server process and the helper process that shuts it down. Dropping this value closes a pipe
+/// to the helper, which then stops the server and exits.
 #[derive(Debug)]
 pub(super) struct Processes {
     shutdown_pipe: ChildStdin,

@@ -30,8 +30,8 @@ pub(super) const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between connection attempts while the server starts.
 pub(super) const START_POLL: Duration = Duration::from_millis(20);
 
-/// How long a start waits for the processes of an earlier run to exit. It is longer than [`SHUTDOWN_SCRIPT`]
-/// takes.
+/// How long starting the server waits for the Postgres processes of an earlier run to exit. It is longer than
+/// [`SHUTDOWN_SCRIPT`] takes.
 pub(super) const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The message that Postgres logs if processes of a killed server are still using the same data directory.
@@ -173,7 +173,8 @@ impl PrivatePostgres {
         self.stop_processes().await.map(drop)
     }
 
-    /// Stops the processes and returns the locks, which are still held.
+    /// Stops the Postgres server and its shutdown helper. Returns the data directory's locks, which are still
+    /// held.
     async fn stop_processes(self) -> Result<Locks, PostgresError> {
         let Self { socket_directory, processes, _locks } = self;
         let waited = tokio::task::spawn_blocking(move || processes.stop()).await;

@@ -12,7 +12,7 @@ use crate::policy::Policy;
 #[derive(Clone, Debug)]
 pub struct ChangingTargets {
     target_indices: BTreeSet<usize>,
-    /// The number of changing targets for each template.
+    /// For each policy with `for_each`, the number of its targets that have a change in flight.
     by_template: Vec<usize>,
     /// The total number of targets, excluding removed ones.
     target_count: usize,

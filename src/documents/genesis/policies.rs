@@ -26,7 +26,7 @@ const LONGEST_FORECAST: Millis = Millis::from_secs(30 * 24 * 3600);
 const MAX_OVER_PERIOD: Millis = Millis::from_secs(31 * 24 * 3600);
 
 impl Genesis {
-    /// Validates the declared policies and their instances.
+    /// Validates all policies, including the per-target policies that `for_each` generates.
     ///
     /// # Errors
     /// Returns the first [`GenesisError`].
@@ -44,18 +44,19 @@ impl Genesis {
         self.templates().iter().try_for_each(|template| self.check_instances(template))
     }
 
-    /// Validates what differs between a template's instances: their targets' limits and the other instances
-    /// that they depend on.
+    /// Validates each per-target policy that a policy with `for_each` expands to. Its action must fit its
+    /// target's limits, and the policies that it depends on must cover the same target.
     fn check_instances(&self, template: &Template) -> Result<(), GenesisError> {
         let fault = |instance: &Policy| {
             if let Some(missing) = instance.policy_dependencies().find(|name| self.policy(name).is_none()) {
                 let other = split_instance_name(missing).map_or(missing, |(template, _)| template);
-                return Some(format!("it depends on policy {other}, which does not cover these targets"));
+                return Some(format!("it depends on policy {other}, whose `for_each` does not include these targets"));
             }
             let action = instance.action.as_ref()?;
             let kind = &self.target(&action.target)?.kind;
             let too_far =
-                action.exceeded_max_step(kind).map(|_| "its step is larger than the target's max_step");
+                action.exceeded_max_step(kind).map(|_| "its step is larger than the target's max_step (the largest change that one plan may \
+                     make)");
             check_action(action, kind).err().or(too_far).map(str::to_owned)
         };
         let instances = self.policies[template.places.clone()].iter().zip(&template.targets);
@@ -78,8 +79,9 @@ impl PolicyAction {
 }
 
 impl ActionKind {
-    /// Returns the most permissive target kind that this action applies to. A policy with `for_each` is
-    /// validated against it, even if the policy currently covers no targets.
+    /// Returns a target kind that this action applies to, with the widest possible limits. A policy with
+    /// `for_each` is validated against that kind, so that it is checked even if it currently covers no
+    /// targets.
     #[must_use]
     pub fn most_permissive_target_kind(self, fallback: Option<Self>) -> TargetKind {
         match self {
@@ -99,7 +101,8 @@ impl ActionKind {
     }
 }
 
-/// Validates a policy's `over` period, and the statistic of an `inactive` condition.
+/// Validates a policy's `over` setting (the period across which it sums events), and the statistic that a
+/// policy with an `inactive` condition reads.
 ///
 /// # Errors
 /// Returns a message that describes the conflicting settings.
@@ -127,14 +130,15 @@ pub fn check_over_period(policy: &Policy) -> Result<(), &'static str> {
         && policy.action.as_ref().is_some_and(|action| action.verify_within < over)
     {
         return Err(
-            "`verify_within` must be at least `over`; otherwise events from before a plan would count \
-             against it",
+            "`verify_within` must be at least `over`; otherwise events from before a plan would be \
+                 counted when that plan's effect is evaluated",
         );
     }
     Ok(())
 }
 
-/// Checks that a declared policy is compatible with the genesis' templates.
+/// Checks that a policy's name and settings do not conflict with the use of `for_each`, in this policy or in
+/// others.
 fn check_templates(genesis: &Genesis, policy: &Policy) -> Result<(), &'static str> {
     let is_template = |name: &str| genesis.templates().iter().any(|template| template.policy.name == name);
     if !genesis.templates().is_empty() && split_instance_name(&policy.name).is_some() {
@@ -143,8 +147,8 @@ fn check_templates(genesis: &Genesis, policy: &Policy) -> Result<(), &'static st
     match (&policy.for_each, &policy.condition) {
         (Some(_), Condition::Conservation { .. }) => Err("a conservation check cannot use `for_each`"),
         (None, _) if policy.policy_dependencies().any(is_template) => {
-            Err("the policy depends on a policy with `for_each`, so it needs `for_each` too to determine \
-                 which target's instance of that policy to use")
+            Err("this policy depends on a policy with `for_each`, which has one instance per target; add \
+                 `for_each` to this policy too, so that each target uses its own instance")
         }
         (_, _) => Ok(()),
     }
@@ -171,7 +175,8 @@ fn check_policy(genesis: &Genesis, policies: &[Policy], index: usize) -> Result<
     check_expression(policies, index).map_err(refused)?;
     let is_check = |policy: &Policy| matches!(policy.condition, Condition::Conservation { .. });
     if !is_check(policy) && policies[..index].last().is_some_and(is_check) {
-        return Err(refused("conservation checks must come after all other policies"));
+        return Err(refused("conservation checks (which compare a queue's inflow, outflow and size) must come after all \
+             other policies"));
     }
     check_fallback(policy).map_err(refused)?;
     if let Some(action) = &policy.action {
@@ -194,8 +199,8 @@ fn check_policy(genesis: &Genesis, policies: &[Policy], index: usize) -> Result<
     Ok(())
 }
 
-/// Checks that an expression has an indicator for each series name, and refers only to policies that are
-/// evaluated before it.
+/// Checks that a policy's expression has a metric query for each series name that it uses, and refers only to
+/// policies that are evaluated earlier.
 fn check_expression(policies: &[Policy], index: usize) -> Result<(), &'static str> {
     let policy = &policies[index];
     let Condition::Expression { expression, others, .. } = &policy.condition else { return Ok(()) };
@@ -213,11 +218,13 @@ fn check_expression(policies: &[Policy], index: usize) -> Result<(), &'static st
     if has_indicators {
         Ok(())
     } else {
-        Err("an expression needs exactly one indicator for each series that it names")
+        Err("an expression needs exactly one indicator (a series selector and a statistic) for each series \
+             that it names")
     }
 }
 
-/// Looks up a policy that the expression of the policy at index `asking` refers to with `found()`.
+/// Looks up a policy that is named in a `found()` call. `asking` is the index of the policy whose expression
+/// contains the call.
 ///
 /// # Errors
 /// Returns a message if that policy does not exist or the expression may not refer to it.
@@ -230,8 +237,8 @@ pub fn referenced_policy<'a>(
     match asked {
         None => Err("the expression refers to a policy that does not exist"),
         Some((_, Policy { condition: Condition::Capacity(_), .. })) => {
-            Err("an expression cannot refer to a capacity model, because that produces a finding in every \
-                 window")
+            Err("an expression cannot refer to a capacity model, because a capacity model produces a \
+                 finding in every window, even when nothing is wrong")
         }
         Some((index, Policy { condition: Condition::Expression { .. }, .. })) if index > asking => {
             Err("an expression cannot refer to an expression that is declared after it; reorder the \
@@ -244,14 +251,14 @@ pub fn referenced_policy<'a>(
 fn check_witnesses(policy: &Policy, action: &PolicyAction, policies: &[Policy]) -> Result<(), GenesisError> {
     let refused = |why| GenesisError::Policy { name: policy.name.clone(), why };
     if action.witnesses.len() > MAX_WITNESSES {
-        return Err(refused("a policy may have at most 8 witnesses"));
+        return Err(refused("a policy may have at most 8 witnesses (other policies that must confirm its symptom)"));
     }
     for (index, name) in action.witnesses.iter().enumerate() {
         let unknown = || GenesisError::UnknownWitness { policy: policy.name.clone(), witness: name.clone() };
         let witness = policies.iter().find(|other| other.name == *name).ok_or_else(unknown)?;
         check_witness(policy, witness).map_err(refused)?;
         if action.witnesses[..index].contains(name) {
-            return Err(refused("a witness appears twice"));
+            return Err(refused("the same policy is listed twice in `witness`"));
         }
     }
     Ok(())
@@ -264,11 +271,12 @@ fn check_witnesses(policy: &Policy, action: &PolicyAction, policies: &[Policy]) 
 /// Returns the reason if it may not.
 pub fn check_witness(policy: &Policy, witness: &Policy) -> Result<(), &'static str> {
     if witness.name == policy.name {
-        return Err("a policy cannot be its own witness");
+        return Err("a policy cannot be its own witness; `witness` must name another policy");
     }
     match witness.condition {
         Condition::Capacity(_) => {
-            Err("a capacity model cannot be a witness, because it produces a finding in every window")
+            Err("a capacity model cannot be a witness, because it produces a finding in every window and \
+                 so would confirm any symptom")
         }
         Condition::Threshold { .. }
         | Condition::Absence { .. }
@@ -318,8 +326,8 @@ fn check_condition(condition: &Condition) -> Result<(), &'static str> {
         Condition::Absence { after_milli_intervals } | Condition::Inactivity { after_milli_intervals }
             if *after_milli_intervals < 1000 =>
         {
-            Err("absence must be at least 1 learned interval of the series (1000 in thousandths of an \
-                 interval)")
+            Err("the limit for `absent` or `inactive` must be at least one learned interval of the series \
+                 (which is encoded as 1000)")
         }
         Condition::Capacity(capacity) if !(1..=1000).contains(&capacity.utilization_milli) => {
             Err("utilization must be more than 0 and at most 1")
@@ -331,7 +339,7 @@ fn check_condition(condition: &Condition) -> Result<(), &'static str> {
             if [capacity.drain, capacity.lead, capacity.smooth, capacity.keep].iter().max()
                 > Some(&PLAN_HISTORY_RETENTION) =>
         {
-            Err("drain, lead, smooth and keep must each be at most 1 hour")
+            Err("the capacity model's `drain`, `lead`, `smooth` and `keep` must each be at most 1 hour")
         }
         Condition::Threshold { .. }
         | Condition::Absence { .. }
@@ -413,9 +421,9 @@ fn check_rules(rules: Rules, policy: &Policy) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Checks that a capacity model counts arrivals and has no action other than `scale`. Also checks that a
-/// policy with the `scale` action has a capacity model as its condition, because no other condition produces
-/// a slot count.
+/// Checks that a capacity model counts arriving jobs, and that its policy has no action other than `scale`.
+/// Also checks that a policy with the `scale` action has a capacity model as its condition, because no other
+/// condition produces a slot count.
 ///
 /// # Errors
 /// Returns a message that describes the conflicting settings.
@@ -425,21 +433,23 @@ pub fn check_capacity(policy: &Policy) -> Result<(), &'static str> {
         return Err("a capacity model counts arrivals, so the statistic must be `increase`");
     }
     match policy.action.as_ref().map(|action| action.change) {
-        Some(ActionKind::Scale) if !is_model => Err("scale needs a capacity model as its condition"),
+        Some(ActionKind::Scale) if !is_model => Err("the `scale` action needs a capacity model as the policy's condition"),
         Some(ActionKind::Scale) | None => Ok(()),
         Some(_) if is_model => Err("the only action allowed with a capacity model is `scale`"),
         Some(_) => Ok(()),
     }
 }
 
-/// Validates the indicator, sources, tolerance and period of a conservation check.
+/// Validates the metric query, sources, tolerance and period of a conservation check, which verifies that
+/// inflow minus outflow equals the change in stock.
 fn check_conservation(policy: &Policy, parameters: &Parameters) -> Result<(), &'static str> {
     let Condition::Conservation { outflow, stock, tolerance, over } = &policy.condition else {
         return Ok(());
     };
     let Indicator { selector: inflow, statistic, combine } = &policy.indicator;
     if (*statistic, *combine) != (Statistic::Increase, SeriesAggregation::Sum) {
-        return Err("the indicator of a conservation check must be the sum of increases");
+        return Err("a conservation check must read its inflow with the statistic `increase`, summed over all \
+             matching series");
     }
     if inflow.source.is_none() || [outflow, stock].iter().any(|part| part.source != inflow.source) {
         return Err("all series of a conservation check must name the same source");
@@ -455,7 +465,7 @@ fn check_conservation(policy: &Policy, parameters: &Parameters) -> Result<(), &'
     }
     let longest = parameters.window.times(MAX_CONSERVATION_WINDOWS);
     if *over < parameters.window || *over > longest {
-        return Err("over must be 1 to 512 windows");
+        return Err("`over` must be a duration of 1 to 512 windows");
     }
     Ok(())
 }
@@ -476,7 +486,8 @@ fn check_controls(controls: &PolicyControls, kind: &TargetKind) -> Result<(), &'
         TargetKind::Pool { max_step: largest, .. } | TargetKind::Number { max_step: largest, .. }
             if up.dead_band.max(down.dead_band) > max_step.unwrap_or(*largest) =>
         {
-            Err("dead_band must be at most the largest allowed step; otherwise no plan is possible")
+            Err("dead_band must be at most the largest allowed step; otherwise every allowed change would \
+                 be ignored as too small")
         }
         TargetKind::Pool { .. } | TargetKind::Number { .. } if controls.max_step == Some(0) => {
             Err("the policy's max_step must be at least 1; to block all changes, pause both directions (up \
@@ -500,8 +511,9 @@ fn check_controls(controls: &PolicyControls, kind: &TargetKind) -> Result<(), &'
     }
 }
 
-/// Checks that a fallback sets an absolute state, and that its policy's condition is not `absent` or
-/// `inactive`, which already act on missing input.
+/// Validates a policy's fallback, the action that it takes when its input is missing. The fallback must set
+/// an absolute state. It cannot be combined with an `absent` or `inactive` condition, which already acts on
+/// missing input.
 ///
 /// # Errors
 /// Returns a message that describes the invalid or conflicting settings.
@@ -554,7 +566,7 @@ fn check_action(action: &PolicyAction, kind: &TargetKind) -> Result<(), &'static
 fn check_change(change: ActionKind, on_stale: OnStale, kind: &TargetKind) -> Result<(), &'static str> {
     match (change, kind) {
         (ActionKind::AddSlots(0), TargetKind::Pool { .. } | TargetKind::Number { .. }) => {
-            Err("adding 0 changes nothing")
+            Err("the action adds 0, which changes nothing; use a non-zero amount")
         }
         (
             ActionKind::SetSlots(value),
@@ -568,7 +580,7 @@ fn check_change(change: ActionKind, on_stale: OnStale, kind: &TargetKind) -> Res
         (ActionKind::Retry | ActionKind::Notify, TargetKind::Tasks { .. } | TargetKind::Notice)
             if on_stale == OnStale::Rollback =>
         {
-            Err("a retry or a notification cannot be rolled back, so on_stale must be hold")
+            Err("a retry or a notification cannot be rolled back, so `on_stale` must be `hold`")
         }
         (
             ActionKind::AddSlots(_) | ActionKind::SetSlots(_),
@@ -589,9 +601,9 @@ fn check_change(change: ActionKind, on_stale: OnStale, kind: &TargetKind) -> Res
         (ActionKind::Pause | ActionKind::Resume | ActionKind::ResumeManualPause, _) => {
             Err("only a switch target can be paused or resumed")
         }
-        (ActionKind::Retry, _) => Err("only a tasks target can be retried"),
-        (ActionKind::Choose(_), _) => Err("`choose` requires a choice target"),
-        (ActionKind::Notify, _) => Err("`notify` requires a notice target"),
+        (ActionKind::Retry, _) => Err("only a target of kind `tasks` can be retried"),
+        (ActionKind::Choose(_), _) => Err("`choose` requires a target of kind `choice`"),
+        (ActionKind::Notify, _) => Err("`notify` requires a target of kind `notice`"),
     }
 }
 

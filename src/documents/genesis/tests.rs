@@ -176,7 +176,7 @@ fn each_invalid_policy_has_a_specific_error() {
             }),
         ),
         (
-            "absence must be",
+            "at least one learned interval",
             Box::new(|g| {
                 g.policies[0].condition = Condition::Absence { after_milli_intervals: 999 };
             }),
@@ -205,7 +205,7 @@ fn each_invalid_policy_has_a_specific_error() {
 #[test]
 fn each_action_that_does_not_fit_its_target_has_a_specific_error() {
     let cases: [(&str, GenesisMutation); 10] = [
-        ("adding 0", Box::new(|g| action(g).change = ActionKind::AddSlots(0))),
+        ("the action adds 0", Box::new(|g| action(g).change = ActionKind::AddSlots(0))),
         (
             "the value that the policy sets is outside",
             Box::new(|g| action(g).change = ActionKind::SetSlots(65)),
@@ -227,7 +227,7 @@ fn each_action_that_does_not_fit_its_target_has_a_specific_error() {
                 action(g).controls.max_step = Some(1);
             }),
         ),
-        ("only a tasks target can be retried", Box::new(|g| action(g).change = ActionKind::Retry)),
+        ("only a target of kind `tasks` can be retried", Box::new(|g| action(g).change = ActionKind::Retry)),
         (
             "`most` must be from 1 to 100",
             Box::new(|g| g.targets[0].kind = TargetKind::Tasks { most: 101, within: PLAN_HISTORY_RETENTION }),
@@ -284,10 +284,10 @@ fn a_conservation_check_must_use_one_source_and_come_last() {
     let broken = [
         (with(check("b", 0, 10)), "must name the same source"),
         (with(check("a", -1, 10)), "tolerance must not be below zero"),
-        (with(check("a", 0, 9)), "over must be 1 to 512 windows"),
-        (with(check("a", 0, 5_121)), "over must be 1 to 512 windows"),
+        (with(check("a", 0, 9)), "`over` must be a duration of 1 to 512 windows"),
+        (with(check("a", 0, 5_121)), "`over` must be a duration of 1 to 512 windows"),
         (with(acts), "cannot have an action"),
-        (with(of_levels), "the sum of increases"),
+        (with(of_levels), "must read its inflow with the statistic `increase`"),
         (first, "must come after all other policies"),
     ];
     for (genesis, why) in broken {

@@ -25,7 +25,8 @@ pub const MAX_BUCKETS: usize = 160;
 /// 19% wide. A few thousand such series fit into a report.
 pub const MAX_REPORTED_BUCKETS: usize = 64;
 
-/// The scale used to approximate explicit bounds with exponential buckets. Each bucket is 0.3% wide.
+/// The exponential histogram scale that is used to approximate explicit bucket bounds. At this scale, each
+/// bucket is 0.3% wide.
 const BOUNDS_SCALE: i8 = 8;
 
 const SCALES: std::ops::RangeInclusive<i8> = -10..=20;
@@ -53,13 +54,13 @@ pub struct Buckets {
     positive: Vec<ExponentialBucket>,
     /// The buckets with explicit bounds (since rules version 3).
     ranges: Ranges,
-    /// The minimum and maximum of the values in all buckets, if every data point had them (since rules
-    /// version 3).
+    /// The minimum and maximum of the values in all buckets. Present only if every data point reported its
+    /// minimum and maximum (since rules version 3).
     extremes: Option<(BucketBound, BucketBound)>,
 }
 
-/// The tag byte that precedes the rules 3 fields in the encoding. It is written instead of the scale, and is
-/// never a valid scale.
+/// The tag byte that starts an encoded histogram that has explicit bounds or a minimum and maximum (since
+/// rules version 3). Other histograms start with their scale, and this byte is never a valid scale.
 const EXACT_ENCODING_TAG: i8 = i8::MAX;
 
 /// An error for invalid histogram buckets.
@@ -71,8 +72,10 @@ pub enum BucketsError {
     /// An index is outside the range of `f64` or out of order, or there are too many buckets.
     #[error("a histogram bucket is out of range or out of order, or there are too many buckets")]
     Index,
-    /// The bounds are not finite, not strictly increasing, or not one fewer than the counts.
-    #[error("histogram bounds must be finite, strictly increasing, and one fewer than the bucket counts")]
+    /// The bucket bounds are not finite or not strictly increasing, or there is not exactly one more count
+    /// than there are bounds.
+    #[error("histogram bounds must be finite and strictly increasing, and there must be exactly one bound \
+         fewer than there are buckets")]
     Bounds,
 }
 
@@ -84,8 +87,9 @@ impl Default for Buckets {
 }
 
 impl Buckets {
-    /// Builds buckets from a client's exponential histogram. Each sign is given as an index offset and
-    /// consecutive counts. If there are more than [`MAX_BUCKETS`] buckets, they are merged into wider ones.
+    /// Builds buckets from a client's exponential histogram. The positive and the negative buckets are each
+    /// given as the index of the first bucket and a list of consecutive counts. If there are more than
+    /// [`MAX_BUCKETS`] buckets, they are merged into wider ones.
     ///
     /// # Errors
     /// Returns [`BucketsError`] if the scale or an index is out of range, or there are too many counts.
@@ -216,8 +220,9 @@ impl Buckets {
         Self { ranges, extremes, ..self.combine(other, u64::saturating_add) }.limit_buckets(MAX_BUCKETS)
     }
 
-    /// Returns the values added since `earlier`. An exponential bucket whose count decreased contributes
-    /// none. The result is empty if the explicit bounds changed.
+    /// Subtracts `earlier` from this cumulative histogram, and returns a histogram of the values added since.
+    /// An exponential bucket whose count decreased counts as empty. The result is empty if the explicit
+    /// bounds changed.
     #[must_use]
     pub fn increase_since(&self, earlier: &Self) -> Self {
         let Some(ranges) = self.ranges.increase_since(&earlier.ranges) else { return Self::default() };

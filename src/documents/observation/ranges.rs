@@ -47,14 +47,15 @@ const fn flip_negative_order(bits: i64) -> i64 {
 /// A lower bound (exclusive) and an upper bound (inclusive).
 pub(super) type BucketRange = (BucketBound, BucketBound);
 
-/// The number of values in each range.
+/// The buckets of a histogram with explicit bounds: each value range with its count.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(super) struct Ranges(pub(super) Vec<(BucketRange, u64)>);
 
 impl Ranges {
     pub(super) const EMPTY: Self = Self(Vec::new());
 
-    /// Builds the ranges from increasing bounds. There must be one more count than bounds.
+    /// Builds histogram buckets from increasing bounds and their counts. There must be one more count than
+    /// bounds.
     pub(super) fn new(bounds: &[f64], counts: &[u64]) -> Self {
         let bound = |index: usize| bounds.get(index).copied().map(BucketBound::new);
         let range = |index: usize| {

@@ -9,8 +9,8 @@ use borsh::{BorshDeserialize, BorshSerialize, io};
 use super::{Policy, PolicyMode, Target, TargetLabels};
 use quorate_types::TargetId;
 
-/// The marker of the extended encoding: an empty name, then a byte that cannot start a policy's indicator or
-/// a target's kind.
+/// The bytes that start an encoded policy or target that uses fields added in rules 2: an empty name, then a
+/// byte that cannot follow the name in the rules 1 encoding.
 const EXTENDED_ENCODING_MARKER: (&str, u8) = ("", u8::MAX);
 
 fn invalid_data_error(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
@@ -29,7 +29,8 @@ fn read_extension_and_name<T: BorshDeserialize + PartialEq, R: io::Read>(
         let written = T::deserialize_reader(reader)?;
         if written == additions {
             return Err(invalid_data_error(
-                "the extended encoding is used, but all extended fields have their default values",
+                "the policy's encoding is not canonical: it uses the extended form, although all \
+                     extended fields have their default values",
             ));
         }
         (additions, name) = (written, String::deserialize_reader(reader)?);

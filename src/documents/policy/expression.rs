@@ -21,10 +21,11 @@ pub use range::ValueRange;
 use crate::plan::DecimalValue;
 use quorate_types::Quantity;
 
-/// The maximum number of series that one expression reads. Each is merged from every report in every window.
+/// The maximum number of series that one expression reads. It is limited because replicas compute each of
+/// them from every report in every window.
 pub const MAX_INPUTS: usize = 8;
-/// The maximum number of steps in an expression. That is about ten lines of text, which is already hard to
-/// read.
+/// The maximum number of operations (postfix steps) in an expression. That is about ten lines of text, which
+/// is already hard to read.
 pub const MAX_STEPS: usize = 128;
 /// The maximum length of an expression's text: about ten lines.
 pub const MAX_TEXT_BYTES: usize = 1000;
@@ -54,7 +55,7 @@ pub enum Comparison {
 pub enum ExpressionStep {
     /// A numeric literal.
     Number(Quantity),
-    /// The value of the series at this index in the expression's names.
+    /// The value of the series at this index in [`Expression::names`].
     Input(u8),
     /// Whether the policy with this name has a finding in the same window.
     Found(String),
@@ -86,7 +87,7 @@ pub enum ExpressionStep {
     Choose,
 }
 
-/// A checked expression over named series.
+/// A validated policy expression over named series, stored as operations in postfix order.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Expression {
     /// The names of the series, in order of first use.
@@ -142,8 +143,8 @@ impl Expression {
         })
     }
 
-    /// Iterates mutably over the referenced policy names, so that a template instance can replace them with
-    /// instance names.
+    /// Iterates mutably over the policy names in the expression's `found()` calls. Expanding `for_each` uses
+    /// this to replace them with the names of per-target policies.
     pub(crate) fn referenced_policies_mut(&mut self) -> impl Iterator<Item = &mut String> {
         self.steps
             .iter_mut()
@@ -158,8 +159,8 @@ impl Expression {
         let whole = |why| ExpressionError { at: self.steps.len().saturating_sub(1), why };
         if self.steps.len() > MAX_STEPS {
             return Err(whole(
-                "an expression may have at most 128 parts; move some into another policy and refer to it \
-                 with `found()`",
+                "an expression may have at most 128 parts (values and operators); move some into \
+                     another policy and refer to it with `found()`",
             ));
         }
         if self.names.len() > MAX_INPUTS {
@@ -180,7 +181,8 @@ impl Expression {
                 if input > first_reads || input >= self.names.len() {
                     return Err(ExpressionError {
                         at,
-                        why: "the expression reads a series that is unnamed or out of order",
+                        why: "the encoded expression reads a series that it does not declare, or does not \
+                             declare its series in order of first use",
                     });
                 }
                 first_reads = first_reads.max(input + 1);
@@ -200,7 +202,7 @@ impl Expression {
             [(_, ValueType::Condition)] if first_reads == self.names.len() => self.check_constants(),
             [(_, ValueType::Condition)] => Err(whole("a series is declared but not used in the expression")),
             [(at, ValueType::Number)] => Err(ExpressionError { at, why: NOT_A_CONDITION }),
-            _ => Err(whole("the steps do not form exactly one expression")),
+            _ => Err(whole("the encoded values and operators do not form exactly one expression")),
         }
     }
 
@@ -239,7 +241,8 @@ impl Expression {
                 refused("`&&` and `||` need at least two conditions")
             }
             ExpressionStep::Negate if matches!(self.steps[operands[0].0], ExpressionStep::Number(_)) => {
-                refused("a negative literal must be encoded as one step")
+                refused("a negative number must be encoded as one value, not as the negation of a positive \
+                     number")
             }
             ExpressionStep::Negate
             | ExpressionStep::Absolute
@@ -251,7 +254,7 @@ impl Expression {
             | ExpressionStep::Max(_) => all_are(ValueType::Number, operands).map(|()| ValueType::Number),
             ExpressionStep::Compare(_) => all_are(ValueType::Number, operands).map(|()| ValueType::Condition),
             step @ (ExpressionStep::All(_) | ExpressionStep::Any(_)) if nests(step) => {
-                refused("a chain of `&&` or of `||` must be encoded as one step")
+                refused("a chain of `&&` or of `||` must be encoded as one operation, not as nested operations")
             }
             ExpressionStep::All(_) | ExpressionStep::Any(_) | ExpressionStep::Not => {
                 all_are(ValueType::Condition, operands).map(|()| ValueType::Condition)

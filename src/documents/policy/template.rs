@@ -50,12 +50,12 @@ impl DerefMut for TargetLabels {
     }
 }
 
-/// The prefix of a placeholder. A `}` closes it.
+/// The start of a `{target.KEY}` placeholder in a policy with `for_each`.
 const PLACEHOLDER: &str = "{target.";
 /// The maximum number of `except` patterns that contain a `*`. Each is matched against every target.
 const MAX_EXCEPTED_PATTERNS: usize = 16;
 
-/// The targets for which a template has instances.
+/// The targets that a policy with `for_each` covers. The policy is expanded into one policy per target.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ForEach {
     /// The pattern for target names, where `*` matches any text.
@@ -65,7 +65,8 @@ pub struct ForEach {
 }
 
 impl ForEach {
-    /// The placeholder target name in a template's action that makes each instance act on its own target.
+    /// The placeholder that the action of a policy with `for_each` uses as its target name. Each per-target
+    /// policy replaces it with the name of its own target.
     pub const OWN_TARGET: &str = ":each:";
 
     /// Validates the target pattern and the exceptions.
@@ -86,7 +87,8 @@ impl ForEach {
         Ok(())
     }
 
-    /// Returns a predicate for whether the template covers a target.
+    /// Returns a predicate that is true for each target that matches the name pattern and is not excluded by
+    /// `except`.
     pub fn target_matcher(&self) -> impl Fn(&TargetId) -> bool {
         let patterns: Vec<&String> = self.excepted_patterns().collect();
         move |id| {
@@ -114,13 +116,14 @@ pub fn matches(pattern: &str, id: &TargetId) -> bool {
     rest.is_some_and(|rest| rest.ends_with(last))
 }
 
-/// Returns the name of a template's instance for a target: `template@target`.
+/// Returns the name of the policy that a policy with `for_each` generates for one target: `template@target`.
 #[must_use]
 pub fn instance_name(template: &str, target: &TargetId) -> String {
     format!("{template}@{target}")
 }
 
-/// Splits an instance's name into the template name and the target name.
+/// Splits the name of a per-target policy, `template@target`, into the name of the policy with `for_each` and
+/// the name of the target.
 #[must_use]
 pub fn split_instance_name(name: &str) -> Option<(&str, &str)> {
     name.split_once('@')
@@ -171,7 +174,7 @@ impl Selector {
             let mut filled = parts.next().unwrap_or_default().to_owned();
             for part in parts {
                 let (key, rest) = part.split_once('}').ok_or("a placeholder is missing its closing `}`")?;
-                let missing = || format!("the target has no label `{key}` to fill in");
+                let missing = || format!("the target has no label `{key}` to fill in the policy's placeholder");
                 filled.extend([resolve_placeholder(key, id, labels).ok_or_else(missing)?, rest]);
             }
             Ok::<_, String>(filled)
@@ -188,7 +191,8 @@ impl Selector {
 }
 
 impl Policy {
-    /// Returns whether the policy is a template whose instances each act on their own target.
+    /// Returns whether the policy has `for_each` and its action changes each covered target, rather than one
+    /// fixed target.
     #[must_use]
     pub fn acts_on_each_target(&self) -> bool {
         let own = self.action.as_ref().filter(|action| action.target.as_str() == ForEach::OWN_TARGET);

@@ -69,7 +69,7 @@ impl Root {
         let committee = before.committee;
         let expected = committee.epoch().next();
         if self.v != 2 {
-            return Err(RootError::Body("every root after the first must have `v` 2".to_owned()));
+            return Err(RootError::Body("every root after the first must have format version `v` = 2".to_owned()));
         }
         if self.epoch != expected {
             return Err(RootError::NotTheNextEpoch { got: self.epoch, expected });
@@ -123,7 +123,7 @@ impl VerifiedRoot {
             return Self::verify_first(envelope_bytes);
         }
         if root.v != 2 {
-            return Err(RootError::Body("every root after the first must have `v` 2".to_owned()));
+            return Err(RootError::Body("every root after the first must have format version `v` = 2".to_owned()));
         }
         let (committee, operators) = root.committee_and_operators()?;
         // Departing owners also signed this root, but it does not list their keys. Ignore their signatures.
@@ -159,8 +159,8 @@ impl VerifiedRoot {
         Ok(Self { root, committee, operators, envelope })
     }
 
-    /// Returns the number of the committee's replicas that have signed this root. A replica signs to confirm
-    /// that its software supports the root.
+    /// Returns how many of the committee's replicas have signed this root. A replica signs a root to confirm
+    /// that its software supports it.
     #[must_use]
     pub fn count_accepting_replicas(&self, committee: &Committee) -> usize {
         let replicas: BTreeSet<KeyId> = committee.iter().map(|(_, key)| key.id()).collect();

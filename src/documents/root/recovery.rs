@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use quorate_types::{Digest, EpochOrigin, Height};
 
-/// The offset that recovery from a lost quorum adds to the newest surviving block height and cycle number. It
-/// exceeds the number of blocks or cycles that could have been lost, so no number is used twice.
+/// The amount by which block heights and control cycle numbers jump ahead when a cluster recovers from a lost
+/// quorum. It exceeds the number of blocks or cycles that could have been lost, so no number is used twice.
 const RECOVERY_OFFSET: u64 = 1 << 32;
 
-/// The newest surviving state of an epoch that lost its quorum.
+/// The newest replicated state that survived when an epoch lost its quorum. The next epoch starts from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RecoveryPoint {

@@ -21,13 +21,13 @@ use quorate_types::{
 /// The trusted configuration that an operator gave the agent.
 #[derive(Clone, Debug)]
 pub struct TrustConfig {
-    /// The pinned root and its successors.
+    /// The root that the operator configured the agent to trust, and its verified successors.
     pub roots: Roots,
     /// The target that the agent is responsible for.
     pub target: TargetId,
     /// The shard that the target is in.
     pub shard: Shard,
-    /// How long the head number may stay unchanged before heads count as stale.
+    /// How long the agent may go without receiving a newer head before it treats its newest head as stale.
     pub stale_after: Millis,
     /// The maximum difference between the wall clock and the newest head's time.
     pub clock_tolerance: Millis,
@@ -39,8 +39,8 @@ pub enum HeadRefusal {
     /// AGENT-1: the head is not certified for this cluster and epoch.
     #[error("head: {0}")]
     NotCertified(#[from] CertificateError),
-    /// AGENT-10: the head is not from the newest known epoch. Honest replicas that are behind or ahead also
-    /// cause this.
+    /// AGENT-10: the head is not from the newest epoch that the agent knows. This also happens if an honest
+    /// replica is behind or ahead of the agent.
     #[error("head: it is from epoch {got}, but this agent's newest root is for epoch {newest}")]
     OtherEpoch {
         /// The head's epoch.
@@ -59,16 +59,17 @@ pub enum HeadRefusal {
     /// AGENT-1: the head does not name the target, or names it more than once.
     #[error("head: it does not name target {0} exactly once")]
     NotNamed(TargetId),
-    /// AGENT-2: a newer head was already admitted. Any lagging replica causes this, so it does not indicate
-    /// an attack.
+    /// AGENT-2: the agent has already accepted a newer head. Any lagging replica causes this, so it does not
+    /// indicate an attack.
     #[error("head: number {got} is lower than {newest}, which the agent has already accepted")]
     GoneBack {
         /// The head's number.
         got: HeadNumber,
-        /// The number of the newest admitted head.
+        /// The number of the newest head that the agent has accepted.
         newest: HeadNumber,
     },
-    /// AGENT-2: the head contradicts the newest admitted head.
+    /// AGENT-2: the head has the same number as the newest head that the agent has accepted, but different
+    /// contents.
     #[error("head: two different heads have the number {number}")]
     Equivocation {
         /// The number that both heads have.
@@ -78,7 +79,7 @@ pub enum HeadRefusal {
     },
 }
 
-/// Verifies a head and checks it against the newest admitted head (AGENT-1 and AGENT-2).
+/// Verifies a head and checks it against the newest head that the agent has accepted (AGENT-1 and AGENT-2).
 ///
 /// # Errors
 /// Returns a [`HeadRefusal`] for the rule that the head breaks.
@@ -143,7 +144,7 @@ fn plausible_other_epoch(roots: &Roots, envelope: &[u8]) -> Option<Epoch> {
     is_right.then_some(epoch)
 }
 
-/// Returns the head with the highest (epoch, number) among the admitted heads from different replicas.
+/// Returns the head with the highest (epoch, number) among verified heads from different replicas.
 ///
 /// # Errors
 /// Returns [`Equivocation`] if two different heads have the same number.
@@ -169,24 +170,25 @@ pub fn entry_of<'a>(head: &'a Head, target: &TargetId) -> Option<&'a HeadEntry> 
     named.next().filter(|_| named.next().is_none())
 }
 
-/// Tracks when the head number last increased, on the monotonic clock (AGENT-3).
+/// Tracks when the agent last received a head with a higher number, on the monotonic clock (AGENT-3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Freshness {
     newest: Option<(Epoch, HeadNumber)>,
     advanced_at: Millis,
-    /// How many times the head number has increased since the agent started. The first head may be old when
-    /// it arrives, but later heads arrive as soon as they are signed.
+    /// How many times the agent has received a head with a higher number since it started. The first head may
+    /// be old when it arrives, but later heads arrive as soon as they are signed.
     advances: u32,
 }
 
 impl Freshness {
-    /// Starts tracking from the newest head of an earlier run. The staleness timer starts at `monotonic`.
+    /// Creates a staleness timer that starts at time `monotonic`. `newest` is the newest head that the agent
+    /// accepted before it restarted.
     #[must_use]
     pub fn start(newest: Option<&HeadHighWaterMark>, monotonic: Millis) -> Self {
         Self { newest: newest.map(|mark| (mark.epoch, mark.number)), advanced_at: monotonic, advances: 0 }
     }
 
-    /// Records an admitted head.
+    /// Records an accepted head, and resets the staleness timer if the head is newer than all earlier ones.
     pub fn record_head(&mut self, head: &Certified<Head>, monotonic: Millis) {
         let rank = Some((head.document().epoch, head.document().number));
         if rank > self.newest {
@@ -210,7 +212,7 @@ pub struct DecisionInputs<'a> {
     pub plan: Option<&'a [u8]>,
     /// The target's state, if it has been read.
     pub observed: Option<DesiredState>,
-    /// When the head number last increased.
+    /// When the agent last received a head with a higher number.
     pub freshness: Freshness,
     /// The monotonic clock.
     pub monotonic: Millis,
@@ -234,9 +236,10 @@ pub enum AgentStep {
     Read(Box<Certified<Plan>>),
     /// Discard the fetched document, because it is not the plan that the head names.
     Discard(DocumentRefusal),
-    /// Store both documents and stop, because two certified documents contradict each other.
+    /// Two certified documents contradict each other, so store both as evidence and stop the agent.
     Stop(Box<Equivocation>),
-    /// Persist the intent, set the target and read it back.
+    /// Record on disk that the plan is being applied, change the target, and read its state again to confirm
+    /// the change.
     Apply {
         /// The plan to apply.
         plan: Box<Certified<Plan>>,
@@ -272,19 +275,20 @@ pub enum AgentStep {
 /// The reason why the agent has nothing to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IdleReason {
-    /// The agent has stopped because of an equivocation.
+    /// The agent has stopped, because it received two certified documents that contradict each other.
     Stopped,
     /// The result of the last change is unknown, so the target must be read first.
     Unsettled,
-    /// No head has been admitted yet.
+    /// The agent has not accepted a head yet.
     NoHead,
-    /// Heads are stale. The applied state is kept.
+    /// No new head has arrived for longer than `stale_after`. The target keeps its current state.
     Stale,
     /// No new heads arrive, and the newest head does not allow a rollback of the target. The applied state is
     /// kept.
     StaleOnHold,
-    /// The head's time is too far behind the wall clock. Either the head was signed long ago, as after an
-    /// outage, or the agent's clock is ahead. The next head reveals the cause.
+    /// The head's timestamp is too far behind the agent's wall clock. Either the head was signed long ago, as
+    /// after an outage, or the agent's clock is ahead. The agent can distinguish the two cases when the next
+    /// head arrives.
     HeadOld {
         /// The head's age by the agent's wall clock.
         age: Millis,
@@ -302,7 +306,7 @@ pub enum IdleReason {
     NoPlan,
     /// The target was removed from the cluster.
     Removed,
-    /// The head's plan has already been handled.
+    /// The agent has already handled the plan that the newest head names.
     UpToDate,
     /// The plan is waiting for operator approvals, or did not get them.
     Unapproved,
@@ -310,12 +314,13 @@ pub enum IdleReason {
     Hold,
     /// The plan has been revoked.
     Revoked,
-    /// The cluster lost most of its replicas, and with them its record of the plan that the agent accepted.
+    /// The cluster lost most of its replicas, and no longer has a record of the plan that the agent accepted.
     /// That plan stays applied until a newer one arrives.
     PlanLost,
     /// The plan's `not_before` time has not been reached.
     TooEarly,
-    /// The plan was rolled back while heads were stale, and has since expired.
+    /// The agent rolled the plan back while no new heads arrived, and cannot reapply it because it has since
+    /// expired.
     ExpiredSince,
 }
 
@@ -357,11 +362,13 @@ impl fmt::Display for IdleReason {
                 let way = if *ahead { "ahead of" } else { "behind" };
                 return write!(
                     f,
-                    "this machine's clock is {} s {way} the quorum's: correct it; applying nothing new until then",
+                    "this machine's clock is {} s {way} the quorum's: no new plan is applied until you \
+                         correct this machine's clock",
                     seconds(by)
                 );
             }
-            Self::Stopped => "stopped: the quorum signed two conflicting documents",
+            Self::Stopped => "stopped: the quorum signed two conflicting documents, so this agent no longer applies \
+                 plans",
             Self::Unsettled => "the result of the last change is unknown: the target cannot be read",
             Self::NoHead => "no head yet",
             Self::Stale => "heads are stale: applying nothing new",

@@ -16,7 +16,7 @@ pub enum EntitlementError {
     )]
     Unbound,
     /// The target belongs to a different owner, named here.
-    #[error("the target belongs to {0}, which is not this agent's `owner`")]
+    #[error("the target belongs to {0}, but this agent is configured with a different `owner`")]
     OtherOwner(String),
 }
 
@@ -39,9 +39,9 @@ pub fn check_entitlement(
     }
 }
 
-/// Returns how long the agent waits for a new head before heads count as stale: the longer of its own
-/// `stale_after` setting and the cluster's (AGENT-3). With a value below the cluster's, heads would become
-/// stale between every two heads.
+/// Returns how long the agent waits for a new head before it treats its newest head as stale: the longer of
+/// its own `stale_after` setting and the cluster's (AGENT-3). With a shorter time than the cluster's, each
+/// head would become stale before the next one arrives.
 #[must_use]
 pub fn stale_after(explicit: Option<Millis>, cluster: Option<Millis>) -> Option<Millis> {
     explicit.max(cluster)

@@ -19,12 +19,12 @@ use quorate_types::{
     from_strict_json, pae,
 };
 
-/// The maximum number of receipts in the outbox. Plans arrive at most every few seconds, so this covers
-/// minutes without any reachable replica. Beyond that the oldest receipt is dropped, because the newest one
-/// has the target's current state.
+/// The maximum number of receipts that an agent queues for sending. Plans arrive at most every few seconds,
+/// so this covers minutes without any reachable replica. When the queue is full, the oldest receipt is
+/// dropped, because the newest one has the target's current state.
 pub(super) const MAX_PENDING_RECEIPTS: usize = 64;
 
-/// The high-water mark of heads, which is the newest head that the agent has admitted.
+/// The newest head that the agent has accepted. The agent rejects any older head.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HeadHighWaterMark {
@@ -54,7 +54,7 @@ impl HeadHighWaterMark {
         }
     }
 
-    /// Parses the stored head, which was verified when it was admitted.
+    /// Parses the stored head, which was verified when the agent accepted it.
     #[must_use]
     pub fn head(&self) -> Option<Head> {
         from_strict_json(self.envelope.unverified_body()).ok()
@@ -67,14 +67,14 @@ impl HeadHighWaterMark {
 pub enum ApplyGoal {
     /// The plan's desired state.
     Desired,
-    /// The rollback state, because heads are stale.
+    /// The plan's rollback state, because the agent has stopped receiving new heads.
     Rollback,
-    /// The rollback state, because the target ended up in an unexpected state.
+    /// The plan's rollback state, because applying the plan left the target in an unexpected state.
     Revert,
 }
 
 impl ApplyGoal {
-    /// Returns the corresponding state of `plan`.
+    /// Returns the state to set the target to: the desired state of `plan` or its rollback state.
     #[must_use]
     pub const fn state_in(self, plan: &Plan) -> DesiredState {
         match self {
@@ -102,13 +102,13 @@ pub enum PlanProgress {
         /// The plan's outcome.
         outcome: ReceiptOutcome,
     },
-    /// The plan was applied, and then rolled back while heads were stale.
+    /// The plan was applied, and then rolled back because the agent stopped receiving new heads.
     RolledBack {},
 }
 
 /// The number of times that an agent has applied a plan. It starts at 1, and increases whenever the agent
-/// reapplies a plan that it rolled back while heads were stale. Retrying a failed change does not increase
-/// it.
+/// reapplies a plan that it had rolled back because no new heads arrived. Retrying a failed change does not
+/// increase it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct PlanAttempt(u32);
@@ -228,7 +228,7 @@ impl ReadBackResult {
 pub struct AgentState {
     cluster: Digest,
     target: TargetId,
-    /// The head high-water mark, which all targets of a shard share.
+    /// The newest head that the agent has accepted, which all targets of a shard share.
     head: Option<Arc<HeadHighWaterMark>>,
     plan: Option<AcceptedPlan>,
     receipts: u64,
@@ -268,8 +268,8 @@ struct StateRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     plan: Option<PlanRecord>,
     receipts: u64,
-    /// The number of receipts dropped because the outbox was full. It is absent in files written by earlier
-    /// versions.
+    /// The number of receipts dropped because the queue of unsent receipts was full. It is absent in files
+    /// written by earlier versions.
     #[serde(default)]
     lost_receipts: u64,
     refused_documents: u64,
@@ -369,7 +369,7 @@ impl AgentState {
         serde_json::to_vec(&record).expect("integers and strings are valid JSON")
     }
 
-    /// Returns the newest admitted head.
+    /// Returns the newest head that the agent has accepted.
     #[must_use]
     pub fn head(&self) -> Option<&HeadHighWaterMark> {
         self.head.as_deref()
@@ -393,7 +393,7 @@ impl AgentState {
         &self.outbox
     }
 
-    /// Returns the total number of receipts that were dropped because the outbox was full.
+    /// Returns the total number of receipts that were dropped because the queue of unsent receipts was full.
     #[must_use]
     pub const fn lost_receipts(&self) -> u64 {
         self.lost_receipts
@@ -453,8 +453,8 @@ impl AgentState {
         self.plan = Some(AcceptedPlan { plan, progress, attempt });
     }
 
-    /// Records that an attempted change left the target unchanged. A plan that was being applied is evaluated
-    /// again, and a plan that was being rolled back stays in force.
+    /// Records that an attempt to change the target had no effect. After a failed attempt to apply a plan,
+    /// the agent evaluates the plan again. After a failed rollback, the plan still counts as applied.
     pub fn record_target_unchanged(&mut self) {
         if let Some(mark) = &mut self.plan
             && let PlanProgress::Applying { aim, .. } = mark.progress

@@ -33,7 +33,7 @@ fn signed_root(root: &Root) -> Vec<u8> {
     signed_envelope(ROOT_TYPE, root.to_bytes(), &owner_keys()[..3])
 }
 
-/// Returns the valid documents with a different plan, and a head that names that plan.
+/// Returns a valid root, a plan with this body signed by `signers`, and a head that names that plan.
 fn with_plan(body: Vec<u8>, signers: &[SecretKey]) -> DocumentSet {
     let mut head = head(7, Mode::Act);
     head.targets[0].plan = Digest::of(&body);
@@ -293,8 +293,9 @@ fn both_verifiers_reject_inconsistent_roots() {
     assert_refused(cases);
 }
 
-/// A script that uses the secret key with seed `argv[1]` to forge a signature over `argv[2]` whose R is the
-/// identity. `s = k * a` then satisfies the equation that OpenSSL checks.
+/// A Python script that signs the message `argv[2]` with the Ed25519 key whose seed is `argv[1]`, using the
+/// identity point as the signature's R component. With `s = k * a`, the signature satisfies the verification
+/// equation, so OpenSSL accepts it.
 const IDENTITY_R: &str = r#"
 import hashlib, sys
 seed, message = bytes.fromhex(sys.argv[1]), bytes.fromhex(sys.argv[2])

@@ -23,8 +23,8 @@ use quorate_types::{
 /// The DSSE payload type of a case: a signed document about one replica's conduct.
 pub const CASE_TYPE: &str = "application/vnd.quorate.case.v1+json";
 
-/// The maximum size in bytes of the envelope of a case, which is a signed document about one replica's
-/// conduct. A case for a committee of 100 with the largest proof of each kind needs less than half of this.
+/// The maximum size in bytes of a signed document about one replica's conduct (a case). Even with 100
+/// replicas and the largest evidence of each kind, such a document needs less than half of this.
 pub const MAX_CASE_BYTES: usize = 2 * 1024 * 1024;
 
 /// A summary of the conduct of all replicas.
@@ -39,12 +39,12 @@ pub struct ConductOverview {
     pub judged_ms: UnixMillis,
     /// A summary of each replica, ordered by replica index.
     pub replicas: Vec<ReplicaSummary>,
-    /// The reachability between replicas.
+    /// Which replicas receive messages from which others.
     pub reach: Reachability,
     /// The cluster-wide threat level and its recent history.
     pub threat: Threat,
-    /// The queued standby roots. Each is signed in advance, and takes effect when the cluster-wide threat
-    /// level recommends its consensus protocol.
+    /// The queued roots that the owners signed in advance. Each takes effect when the cluster-wide threat
+    /// level recommends the consensus protocol that it names.
     pub standby: Vec<StandbyRootSummary>,
     /// The current conduct settings.
     pub settings: ConductSettings,
@@ -66,15 +66,17 @@ pub struct ReplicaSummary {
     pub standing: u8,
     /// The patterns of misbehaviour that the replica currently shows.
     pub patterns: Vec<ActivePattern>,
-    /// The offences proven against the replica's key within the retention period.
+    /// The protocol violations that evidence has proven against the replica's key, within the period for
+    /// which evidence is retained.
     pub offences: Vec<LoggedOffence>,
     /// The measures taken in response to the replica's conduct. `less_influence` and `quarantine` are
     /// enforced only while the `respond` setting is on.
     pub responses: BTreeSet<ConductResponse>,
     /// The number of times that the replica has been quarantined.
     pub quarantines: u32,
-    /// The time remaining in the replica's latest quarantine. It runs down twice as fast during windows in
-    /// which the replica votes and shows no misbehaviour.
+    /// The time remaining in the replica's latest quarantine, during which the values in its reports are
+    /// ignored. It runs down twice as fast during windows in which the replica votes and shows no
+    /// misbehaviour.
     pub quarantine_left_ms: Millis,
 }
 
@@ -102,7 +104,7 @@ pub struct LoggedOffence {
     pub kind: EvidenceKind,
     /// The epoch in which the offence occurred.
     pub epoch: Epoch,
-    /// A description of the subject of the signed statements, such as `view 7`.
+    /// A description of what the offending messages were signed for, such as `view 7`.
     pub about: String,
     /// The SHA-256 digest of the evidence.
     pub digest: Digest,
@@ -128,8 +130,8 @@ impl fmt::Display for StandbyRootSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "the root for epoch {} is on standby until the cluster's threat level recommends protocol \
-                 {}",
+            "the root for epoch {} is signed in advance, and takes effect when the cluster-wide threat \
+                 level calls for consensus protocol {}",
             self.epoch,
             self.protocol.name()
         )
@@ -144,29 +146,31 @@ pub struct ConductCase {
     pub v: u32,
     /// The cluster ID.
     pub cluster: Digest,
-    /// The epoch of the committee that signs the case.
+    /// The epoch of the committee that signs this document.
     pub epoch: Epoch,
     /// The agreed time at which conduct was last evaluated.
     pub judged_ms: UnixMillis,
     /// The ID of the replica's key.
     pub keyid: KeyId,
-    /// The replica's standing, patterns, offences and responses.
+    /// The replica's standing, its repeated misbehaviour, its proven offences and the measures taken against
+    /// it.
     pub summary: ReplicaSummary,
     /// Whether measures against misbehaving replicas are enforced, rather than only reported.
     #[serde(with = "on_off")]
     pub respond: bool,
     /// The counters that each peer has reported about the replica in this epoch.
     pub observed: BTreeMap<ReplicaIndex, BTreeMap<ConductCounter, u64>>,
-    /// The (f + 1)-th largest reported value of each counter. At least one honest peer has counted this much.
+    /// The (f + 1)-th largest value that peers reported for each counter. At least one honest peer reported
+    /// this value or a higher one.
     pub merged: BTreeMap<ConductCounter, u64>,
-    /// The reachability between replicas.
+    /// Which replicas receive messages from which others.
     pub reach: Reachability,
     /// One evidence document, as JSON text, for each kind of offence proven in this epoch.
     pub proofs: Vec<String>,
 }
 
 impl ConductCase {
-    /// Signs the case with one replica's key and returns the envelope.
+    /// Signs this document about a replica's conduct with one replica's key and returns the envelope.
     ///
     /// # Panics
     /// Never: the fields are integers and strings.
@@ -187,36 +191,38 @@ pub struct VerifiedCase {
     envelope: Envelope,
 }
 
-/// The reason that a case document failed verification.
+/// The reason that a signed document about a replica's conduct failed verification.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CaseError {
     /// The input is too large or is not a DSSE envelope.
-    #[error("the input is not a case envelope, or is larger than {MAX_CASE_BYTES} bytes")]
+    #[error("the input is not a case envelope (a signed record of one replica's conduct), or is larger than \
+         {MAX_CASE_BYTES} bytes")]
     NoEnvelope,
     /// The envelope has the wrong payload type or invalid signatures.
     #[error(transparent)]
     Envelope(#[from] EnvelopeError),
-    /// The signed body is not a valid case.
+    /// The signed body is not a valid document about a replica's conduct.
     #[error("the body is malformed: {0}")]
     Body(String),
-    /// The case belongs to a different cluster or epoch.
+    /// The conduct document belongs to a different cluster or epoch.
     #[error(
-        "the case belongs to epoch {epoch} of cluster {cluster}: verify it against the root of that epoch"
+        "the case (a signed record of one replica's conduct) belongs to epoch {epoch} of cluster \
+             {cluster}: verify it against the root of that epoch"
     )]
     Elsewhere {
-        /// The cluster named in the case.
+        /// The cluster named in the conduct document.
         cluster: Digest,
-        /// The epoch named in the case.
+        /// The epoch named in the conduct document.
         epoch: Epoch,
     },
-    /// One of the proofs in the case is invalid.
-    #[error("the case contains an invalid proof: {0}")]
+    /// A piece of evidence in the conduct document is invalid.
+    #[error("the case (a signed record of one replica's conduct) contains an invalid proof: {0}")]
     Proof(#[from] EvidenceError),
 }
 
 impl VerifiedCase {
     /// Parses a JSON envelope and verifies the signatures of f + 1 replicas, the cluster and epoch, and each
-    /// proof.
+    /// piece of evidence in the document.
     ///
     /// # Errors
     /// Returns a [`CaseError`] for the first check that fails.
@@ -224,8 +230,8 @@ impl VerifiedCase {
         Self::verify_envelope(parse_envelope(bytes).ok_or(CaseError::NoEnvelope)?, committee)
     }
 
-    /// Combines the envelopes returned by individual replicas. Returns `None` unless f + 1 replicas have
-    /// signed the same bytes.
+    /// Combines the signed conduct documents that individual replicas returned into one with all of their
+    /// signatures. Returns `None` unless f + 1 replicas have signed the same bytes.
     #[must_use]
     pub fn combine_envelopes<'a>(
         answers: impl IntoIterator<Item = &'a [u8]>,
@@ -268,13 +274,13 @@ impl VerifiedCase {
         Ok(Self { case, signers: signers.map(|(index, _)| index).collect(), envelope })
     }
 
-    /// Returns the signed case.
+    /// Returns the verified document about the replica's conduct.
     #[must_use]
     pub const fn case(&self) -> &ConductCase {
         &self.case
     }
 
-    /// Returns the replicas that signed the case.
+    /// Returns the replicas that signed this conduct document.
     #[must_use]
     pub fn signers(&self) -> &[ReplicaIndex] {
         &self.signers

@@ -14,11 +14,11 @@ use quorate_types::{CommitteeSize, Digest, Millis, ReplicaIndex, UnixMillis, for
 /// faults during a drill.
 pub const LONGEST_DRILL: Millis = Millis::from_secs(600);
 
-/// The maximum injected link or disk delay. A delay beyond the initial view timeout acts like a cut link, and
-/// delayed messages use memory.
+/// The maximum network or disk delay that a drill may inject. A longer delay would exceed the initial view
+/// timeout and so act like a broken link. Delayed messages also use memory.
 pub const LONGEST_DELAY: Millis = Millis::from_secs(2);
 
-/// The fault that a drill injects into its replicas.
+/// The fault that a fault-injection drill causes on the replicas that take part in it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
@@ -31,8 +31,8 @@ pub enum DrillFault {
         /// The delay added to each message.
         by_ms: Millis,
     },
-    /// The replicas send nothing to the given peers. They also ignore messages from those peers, as long as
-    /// another peer remains connected.
+    /// The affected replicas send nothing to the peers in `peers`. They also ignore messages from those
+    /// peers, unless that would leave them with no connected peer.
     CutLinks {
         /// The peers to cut off. An empty set means all peers.
         peers: BTreeSet<ReplicaIndex>,

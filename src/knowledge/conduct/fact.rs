@@ -13,7 +13,7 @@ use super::{
 };
 use quorate_types::ReplicaIndex;
 
-/// One change to the agreed conduct state.
+/// An event that records one change in how the committee assesses or responds to its replicas' conduct.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, IntoStaticStr)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
@@ -22,14 +22,14 @@ pub enum ConductFact {
     PatternBegan {
         /// The replica that shows the pattern.
         replica: ReplicaIndex,
-        /// The pattern and the replicas that observed it.
+        /// The kind of repeated misbehaviour, and the replicas that observed it.
         noted: ActivePattern,
     },
     /// A replica no longer shows a pattern of misbehaviour.
     PatternEnded {
         /// The replica that showed the pattern.
         replica: ReplicaIndex,
-        /// The pattern that ended.
+        /// The kind of repeated misbehaviour that ended.
         pattern: ConductPattern,
     },
     /// A replica's standing changed.
@@ -41,21 +41,21 @@ pub enum ConductFact {
     },
     /// The committee started a measure, such as a quarantine, in response to a replica's conduct.
     ResponseBegan {
-        /// The replica to which the response applies.
+        /// The replica against which the measure is taken.
         replica: ReplicaIndex,
-        /// The response that started.
+        /// The measure that started, such as a quarantine.
         response: ConductResponse,
-        /// Whether the response is enforced. If not, this entry only shows what would happen with the
-        /// `respond` setting on.
+        /// Whether the measure against the replica is enforced. If not, this entry only shows what would
+        /// happen with the `respond` setting on.
         in_force: bool,
-        /// The reasons for the response.
+        /// The reasons for the measure against the replica.
         reasons: Vec<String>,
     },
     /// The committee ended a measure, such as a quarantine, that it took in response to a replica's conduct.
     ResponseEnded {
-        /// The replica to which the response applied.
+        /// The replica against which the measure was taken.
         replica: ReplicaIndex,
-        /// The response that ended.
+        /// The measure that ended, such as a quarantine.
         response: ConductResponse,
     },
     /// A replica reported that it stopped or resumed receiving messages from a peer.
@@ -69,7 +69,7 @@ pub enum ConductFact {
     },
     /// The cluster-wide threat level changed, or triggered a new epoch with a different consensus protocol.
     Threat {
-        /// The new level and the reasons for it.
+        /// The new cluster-wide threat level and the reasons for it.
         change: ThreatChange,
     },
     /// The conduct settings changed.
@@ -80,15 +80,15 @@ pub enum ConductFact {
     /// A root that the owners signed in advance was queued. It takes effect when the cluster-wide threat
     /// level recommends its consensus protocol.
     Standby {
-        /// The queued root.
+        /// The queued root, which the owners signed in advance to switch the consensus protocol.
         root: StandbyRootSummary,
     },
-    /// A drill started.
+    /// A fault-injection drill started.
     DrillBegan {
         /// The drill that started.
         drill: Drill,
     },
-    /// A drill ended.
+    /// A fault-injection drill ended.
     DrillEnded {
         /// The reason that the drill ended.
         end: DrillEnd,
@@ -102,7 +102,7 @@ impl ConductFact {
         self.into()
     }
 
-    /// Returns the replica that the fact is about, or `None` if it is about the whole committee.
+    /// Returns the replica that this event is about, or `None` if it is about the whole committee.
     #[must_use]
     pub const fn replica(&self) -> Option<ReplicaIndex> {
         match self {
@@ -132,15 +132,15 @@ impl fmt::Display for ConductFact {
             }
             Self::Standing { replica, standing } => write!(f, "{replica} has a standing of {standing}"),
             Self::ResponseBegan { replica, response, in_force, reasons } => {
-                let only = if *in_force { "" } else { " (not enforced: respond is off)" };
+                let only = if *in_force { "" } else { " (not enforced: the `respond` setting is off)" };
                 write!(
                     f,
-                    "response to {replica} started: {response}{only}, because of {}",
+                    "response to misbehaviour of {replica} started: {response}{only}, because of {}",
                     reasons.join(", ")
                 )
             }
             Self::ResponseEnded { replica, response } => {
-                write!(f, "response to {replica} ended: {response}")
+                write!(f, "response to misbehaviour of {replica} ended: {response}")
             }
             Self::Link { replica, peer, heard: true } => {
                 write!(f, "{replica} receives messages from {peer} again")

@@ -11,7 +11,8 @@ use std::{collections::BTreeSet, fmt};
 use super::{ConductSettings, Drill};
 use quorate_types::ReplicaIndex;
 
-/// An action on replicas that operators vote for by signing it.
+/// An administrative action, such as quarantining a replica, that takes effect once enough operators have
+/// signed it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
@@ -26,17 +27,18 @@ pub enum Motion {
         /// The replica to restore.
         replica: ReplicaIndex,
     },
-    /// Start a quarantine that was proposed because a replica misbehaved persistently.
+    /// Quarantine a replica, so that the values in its reports are ignored. This is allowed only after the
+    /// committee has proposed it because of persistent misbehaviour.
     Quarantine {
         /// The replica to quarantine.
         replica: ReplicaIndex,
     },
-    /// Start a drill.
+    /// Start a fault-injection drill.
     Drill {
         /// The drill to start.
         drill: Drill,
     },
-    /// End the running drill.
+    /// End the running fault-injection drill.
     EndDrill {},
 }
 

@@ -52,22 +52,22 @@ pub enum ConductPattern {
     UnsoundMessages,
     /// The values that the replica reports lie outside the ranges merged from all replicas' reports.
     OutlyingReports,
-    /// The replica endorses documents that the other replicas did not derive.
+    /// The replica signs plans or heads that the other replicas did not derive.
     OtherEndorsements,
-    /// The replica signs conduct statements that are oversized or malformed, or have lower totals than its
-    /// earlier ones.
+    /// The replica signs invalid counters about its peers' conduct: they are oversized, malformed, or lower
+    /// than those that it signed earlier.
     FalseStatements,
 }
 
 impl ConductPattern {
-    /// Returns whether the pattern is typical of a machine that is down or lagging. A slow leader does not
-    /// count as passive, because it does as much harm as a malicious one.
+    /// Returns whether this misbehaviour is typical of a machine that is down or lagging. Missing or late
+    /// proposals do not count, because a slow leader does as much harm as a malicious one.
     #[must_use]
     pub const fn is_passive(self) -> bool {
         matches!(self, Self::Absent | Self::Lagging | Self::WithholdsVotes | Self::LateVotes)
     }
 
-    /// Returns whether a replica with this pattern contributes no votes to quorums.
+    /// Returns whether a replica that misbehaves in this way contributes no votes to quorums.
     #[must_use]
     pub const fn contributes_no_votes(self) -> bool {
         matches!(self, Self::Absent | Self::WithholdsVotes)
@@ -79,14 +79,15 @@ impl ConductPattern {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "schema", schemars(rename = "NotedPattern"))]
 pub struct ActivePattern {
-    /// The kind of pattern.
+    /// The kind of repeated misbehaviour.
     pub pattern: ConductPattern,
-    /// The agreed time at which the pattern started.
+    /// The agreed time at which the misbehaviour started.
     pub since_ms: UnixMillis,
-    /// The replicas that observed the pattern. Empty if the log itself shows it.
+    /// The replicas that observed the misbehaviour. Empty if the committed log already shows it, so that no
+    /// observers are needed.
     pub witnesses: BTreeSet<ReplicaIndex>,
-    /// The percentage of recent observations that showed the pattern. It is the highest percentage that the
-    /// required number of observers all reached.
+    /// How often the misbehaviour occurred recently, in percent. If n replicas must observe it, this is the
+    /// n-th highest percentage that any of them reported.
     pub percent: u8,
 }
 

@@ -8,15 +8,16 @@ use std::collections::BTreeSet;
 
 use quorate_types::ReplicaIndex;
 
-/// The reachability matrix. For each replica, in index order, it lists the peers from which that replica
-/// receives no messages, if it has reported recently.
+/// The reachability matrix, with one entry per replica in index order. An entry lists the peers from which
+/// that replica receives no messages. It is `None` if the replica has not reported recently.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(into = "Vec<ReachabilityRow>", from = "Vec<ReachabilityRow>")]
 #[cfg_attr(feature = "schema", schemars(rename = "Reach"))]
 pub struct Reachability(pub Vec<Option<BTreeSet<ReplicaIndex>>>);
 
-/// The JSON form of one matrix row. It uses `"unknown"` because signed documents cannot contain null.
+/// The JSON form of one replica's row in the reachability matrix. A missing row is written as `"unknown"`,
+/// because signed documents cannot contain null.
 #[derive(Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "UnheardPeers"))]
 #[serde(rename_all = "snake_case")]
@@ -95,8 +96,8 @@ impl Reachability {
         pairs
     }
 
-    /// Returns one line for the partition, if any, and one for each broken link. The list is empty until a
-    /// replica has reported.
+    /// Describes the network problems between replicas: one line if the network is partitioned, and one for
+    /// each broken link. The list is empty until a replica has reported.
     #[must_use]
     pub fn problems(&self) -> Vec<String> {
         let groups = self.connected_components();

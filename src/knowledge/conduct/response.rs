@@ -40,7 +40,8 @@ pub enum ConductResponse {
 }
 
 impl ConductResponse {
-    /// Returns whether the response changes how replicas behave, in which case the owners must enable it.
+    /// Returns whether this measure against a replica changes how the committee behaves, and so is enforced
+    /// only if the owners have enabled it.
     #[must_use]
     pub const fn needs_consent(self) -> bool {
         matches!(self, Self::LessInfluence | Self::Quarantine)

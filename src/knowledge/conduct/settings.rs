@@ -25,12 +25,12 @@ pub struct ConductSettings {
     /// The number of replicas that must observe a pattern of misbehaviour before it counts. 0 means f + 1,
     /// which is the minimum.
     pub witnesses: u16,
-    /// The sensitivity of pattern detection.
+    /// How readily repeated misbehaviour by a replica is detected.
     pub sensitivity: Sensitivity,
     /// The duration of a replica's first quarantine.
     pub quarantine_ms: Millis,
-    /// How long evidence is kept in the replicated state and in the conduct report (the case) about a
-    /// replica.
+    /// How long evidence against a replica is kept in the replicated state and in the signed document about
+    /// that replica's conduct.
     pub retention_ms: Millis,
     /// Whether the cluster may switch its consensus protocol automatically, using roots that the owners
     /// signed in advance.
@@ -75,7 +75,7 @@ impl ConductSettings {
         if self.witnesses != 0 && !(least..=most).contains(&usize::from(self.witnesses)) {
             return Err(format!(
                 "witnesses must be between {least} and {most} in this committee, so that at least one \
-                 is honest"
+                     of the replicas that must observe a misbehaviour is honest"
             ));
         }
         let spans: [(Millis, RangeInclusive<Millis>, &str); 3] = [

@@ -12,17 +12,17 @@ use quorate_types::{
     SignedStatement, StatementKind, WindowIndex, statement_bytes,
 };
 
-/// The encoded size of one entry: a peer index, a counter kind and a count.
+/// The encoded size of one conduct counter: a peer index, a counter kind and a count.
 const COUNT_BYTES: usize = 2 + 1 + 8;
 
-/// The signed part of a conduct statement.
+/// The signed part of a replica's message with its counters about its peers' conduct.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ConductHeader {
     /// The replica that collected the counters.
     pub observer: ReplicaIndex,
-    /// The last window that the totals cover.
+    /// The last window that the cumulative counters cover.
     pub window: WindowIndex,
-    /// The SHA-256 digest of the encoded totals.
+    /// The SHA-256 digest of the encoded counters.
     pub totals: Digest,
 }
 
@@ -33,7 +33,8 @@ impl ConductHeader {
     }
 }
 
-/// A conduct header with a signature that has not necessarily been verified.
+/// The header of a replica's counters about its peers' conduct, with a signature that has not necessarily
+/// been verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct SignedConduct {
     /// The signed header.
@@ -67,7 +68,8 @@ pub struct ConductStatement {
 }
 
 impl ConductStatement {
-    /// Encodes and signs the totals. An honest replica always passes a [`ConductCounts`].
+    /// Encodes and signs a replica's cumulative counters about its peers. An honest replica always passes a
+    /// [`ConductCounts`].
     ///
     /// # Panics
     /// Never: writing to memory does not fail.
@@ -84,8 +86,8 @@ impl ConductStatement {
         Self { signed: SignedConduct { header, signature: key.sign(&header.bytes(committee)) }, totals }
     }
 
-    /// Decodes the totals. Returns `None` if no honest replica would sign them: they are too large or
-    /// malformed, or are about the signer itself or a replica outside the committee.
+    /// Decodes the signer's counters about its peers. Returns `None` if no honest replica would sign them:
+    /// they are too large or malformed, or are about the signer itself or a replica outside the committee.
     #[must_use]
     pub fn decode_totals(&self, size: CommitteeSize) -> Option<ConductCounts> {
         let most = size_of::<u32>() + size.replicas() * ConductCounter::VARIANTS.len() * COUNT_BYTES;

@@ -5,7 +5,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use quorate_types::{Committee, CommitteeSize, Millis, ReplicaIndex, UnixMillis};
 
-/// The latest logged time of each replica, and the agreed time derived from these times.
+/// The replicated clock: the newest timestamp that each replica has signed and logged, and the cluster's
+/// agreed time that is derived from them.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
 pub(super) struct AgreedTime {
     size: CommitteeSize,
@@ -19,14 +20,14 @@ impl AgreedTime {
         Self { size, newest: vec![None; size.replicas()], now: None }
     }
 
-    /// Returns a copy for the next epoch's committee, with each remaining replica's time at its new index
-    /// (FOLD-N1).
+    /// Returns a copy for the next epoch's committee. Each replica that stays in the committee keeps its
+    /// newest timestamp, under its new index (FOLD-N1).
     pub(super) fn for_next_epoch(&self, before: &Committee, after: &Committee) -> Self {
         let newest = |key| before.index_of(key).and_then(|index| self.replica_time(index));
         Self { size: after.size(), newest: after.iter().map(|(_, key)| newest(key)).collect(), now: self.now }
     }
 
-    /// Returns whether the stored times match a committee of this size.
+    /// Returns whether there is one timestamp entry for each member of a committee of this size.
     pub(super) fn matches_size(&self, size: CommitteeSize) -> bool {
         self.size == size && self.newest.len() == size.replicas()
     }

@@ -42,8 +42,8 @@ enum ApprovalState {
 }
 
 impl PlanApprovals {
-    /// Returns the approval state for a newly logged plan, or `None` if agents may apply the plan without
-    /// approvals (FOLD-G1).
+    /// Returns the approval state for a newly logged plan, or `None` if the plan needs no approvals
+    /// (FOLD-G1).
     pub(super) fn for_plan(plan: &Plan, digest: Digest, policy: &Policy) -> Option<Self> {
         let required = policy.action.as_ref()?.controls.approvals;
         let is_asked = match plan.reason {
@@ -144,7 +144,8 @@ impl PlanApprovals {
         self.end_waiting(ApprovalState::Outdated);
     }
 
-    /// Keeps only the approvals whose keys satisfy `stays`, if the plan is still waiting (FOLD-N5).
+    /// If the plan is still waiting for approvals, drops each approval for whose operator key `stays` returns
+    /// false (FOLD-N5).
     pub(super) fn keep_approvals(&mut self, stays: impl Fn(KeyId) -> bool) {
         if self.state == ApprovalState::Awaited {
             self.approvers.retain(|key| stays(*key));
@@ -157,7 +158,8 @@ impl PlanApprovals {
         }
     }
 
-    /// Returns whether the plan can no longer be applied because it was rejected, stopped or outdated.
+    /// Returns whether the plan can no longer be applied, because an operator rejected it, its target was
+    /// stopped, or its policy is no longer in effect.
     pub(super) const fn is_denied(&self) -> bool {
         match self.state {
             ApprovalState::Awaited | ApprovalState::Given => false,

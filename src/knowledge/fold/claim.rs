@@ -38,9 +38,11 @@ pub(super) struct AgentClaim {
 /// reported.
 #[derive(Clone, Copy, Debug, BorshSerialize, BorshDeserialize)]
 struct ClaimDispute {
-    /// The end of the first disagreeing window.
+    /// The end of the first window in which the metrics disagreed with the target state that the agent
+    /// reported.
     from: UnixMillis,
-    /// The agreed time at which the first disagreeing window closed.
+    /// The agreed time at which the cluster closed the first window whose metrics disagreed with the target
+    /// state that the agent reported.
     since: UnixMillis,
 }
 
@@ -61,9 +63,9 @@ impl AgentClaim {
         self.dispute = None;
     }
 
-    /// Compares the `state` that the agent reported with the metric value `seen` in this window. Returns a
-    /// contradiction if they have disagreed for long enough. If there is nothing to compare, returns the
-    /// previous result, `before`.
+    /// Compares the target `state` that the agent reported with `seen`, the metric that measures that state
+    /// in this window. Returns the details of the mismatch if the two have disagreed for long enough. If
+    /// there is nothing to compare, returns the previous result, `before`.
     pub(super) fn compare(
         &mut self,
         state: DesiredState,
@@ -117,8 +119,8 @@ impl AgentClaim {
     }
 }
 
-/// Returns the sum of the newest values of the selected series in this window, or `None` if the window is
-/// inconclusive (FOLD-D1).
+/// Returns the sum of the newest values of the series that measure a target's state, or `None` if this
+/// window's reports do not determine that sum (FOLD-D1).
 pub(super) fn observed_sum(
     selectors: &[Selector],
     series: &SeriesLookup<'_, BTreeMap<Statistic, Interval>>,

@@ -32,13 +32,14 @@ pub(super) struct PlanAwaitingEvaluation {
     pub(super) applied: bool,
     /// Whether any logged receipt reports an outcome for the plan.
     pub(super) answered: bool,
-    /// The newest values of the policy's indicator when the plan was logged, oldest first.
+    /// The most recent values, at the time when the plan was logged, of the metric that its policy watches.
+    /// The oldest is first.
     pub(super) baseline: Vec<IndicatorObservation>,
 }
 
 impl PlanAwaitingEvaluation {
-    /// Returns whether an agent may still apply the plan, however late: no receipt reports an outcome for it
-    /// yet, and the target's mode is `Act`.
+    /// Returns whether an agent may still apply this plan, however late. That is the case if no receipt
+    /// reports its outcome yet, and the target's mode is `Act`, which permits agents to apply plans.
     pub(super) fn may_be_applied(&self, permit: Option<&TargetControls>) -> bool {
         !self.answered && permit.is_some_and(|permit| permit.mode() == Mode::Act)
     }
@@ -89,8 +90,8 @@ impl AdviceRecord {
     }
 }
 
-/// Evaluates how a policy's symptom has developed since the baseline values `seen`, regardless of what was
-/// done in the meantime (FOLD-E3). `index` is the policy's index in the genesis.
+/// Evaluates how a policy's symptom has changed between the earlier values `seen` and the window `closed`,
+/// whether or not a plan was applied in between (FOLD-E3). `index` is the policy's index in the genesis.
 pub(super) fn evaluate_symptom(
     closed: &MergedWindow,
     genesis: &Genesis,
@@ -211,7 +212,8 @@ fn has_slowed(side: ThresholdSide, now: IndicatorObservation, before: &[Indicato
     new.saturating_mul(windows(first, last)) < old.saturating_mul(windows(last, &now))
 }
 
-/// Returns how much the median worsened from one window to another, in billionths.
+/// Returns how much a metric's median worsened between two windows, in billionths of the metric's unit.
+/// `side` specifies whether higher or lower values are worse.
 const fn symptom_growth(side: ThresholdSide, from: IndicatorObservation, to: IndicatorObservation) -> i128 {
     let risen = to.value.median.minus(from.value.median).as_nanos();
     match side {

@@ -40,8 +40,8 @@ pub fn check_root_may_be_ordered(next: &VerifiedRoot, parties: EpochContext<'_>)
     if is_known || got >= needed { Ok(()) } else { Err(RootRefusal::TooFewAccept { got, needed }) }
 }
 
-/// Runs the checks that need no replicated state: enough replicas must remain, and the root must stay valid
-/// for long enough. `next` is the root's committee.
+/// Runs the checks on a new root that need no replicated state: enough current replicas must remain in its
+/// committee, and it must stay valid for at least a day. `next` is the root's committee.
 ///
 /// # Errors
 /// Returns [`RootRefusal::TooFewStay`] or [`RootRefusal::Expires`] if the corresponding check fails.

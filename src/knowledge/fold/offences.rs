@@ -56,7 +56,7 @@ impl EvidenceLog {
         }
     }
 
-    /// Keeps only the proofs for which `is_wanted` returns true.
+    /// Keeps only the proofs of replica misbehaviour for which `is_wanted` returns true.
     pub(super) fn retain(&mut self, is_wanted: impl Fn(&ProvenOffence<'_>) -> bool) {
         self.proofs.retain(|(offender, kind), proofs| {
             proofs.retain(|slot, proof| {
@@ -66,7 +66,8 @@ impl EvidenceLog {
         });
     }
 
-    /// Logs new evidence. If the limit for its replica and kind is reached, it replaces the oldest proof.
+    /// Logs new evidence against a replica. If the replica already has the maximum number of proofs for this
+    /// kind of offence, the oldest proof is dropped.
     pub(super) fn log(&mut self, evidence: &VerifiedEvidence, at: Option<UnixMillis>) {
         let proof = Proof { evidence: evidence.evidence().clone(), digest: evidence.digest(), at };
         let proofs = self.proofs.entry((evidence.offender(), evidence.kind())).or_default();

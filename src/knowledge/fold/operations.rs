@@ -46,9 +46,9 @@ pub struct OperatorState {
     /// receives a clone after every block that contains a plan or a receipt.
     targets: Vec<Arc<TargetControls>>,
     policies: PolicySignatures,
-    /// The indexes of the targets that an operator may resume although they are not stopped: they are in
-    /// backoff, had plans repeatedly undone by hand, or halted a policy template (FOLD-S10). The set is
-    /// derived from the rest of the state.
+    /// The indexes of the targets that an operator may resume although they are not stopped (FOLD-S10). Such
+    /// a target is in backoff, had its plans repeatedly undone by hand, or caused a policy template to be
+    /// halted. The set is derived from the rest of the state.
     #[borsh(skip)]
     pub(super) resumable: BTreeSet<usize>,
 }
@@ -119,8 +119,9 @@ impl OperatorState {
         }
     }
 
-    /// Returns whether this state matches the genesis and the root: there is one entry per target, the key
-    /// counts are within their limits, and all pending signatures are from operators.
+    /// Returns whether this operator state is consistent with the genesis and the operators. It must have one
+    /// entry per target, no target may have too many agent keys, and every pending signature must be from one
+    /// of `operators`.
     pub(super) fn is_consistent_with(&self, genesis: &Genesis, operators: &Operators) -> bool {
         self.targets.len() == genesis.targets.len()
             && self.targets.iter().all(|permit| permit.is_valid())
@@ -171,8 +172,9 @@ impl OperatorState {
     }
 
     /// Checks whether the request would be accepted now, without applying it. Its expiry time is not checked.
-    /// A vote for an action on replicas always passes this check. Its validity can change with every window,
-    /// so a replica might otherwise refuse a vote that another replica has already submitted.
+    /// An operator's vote for an action on replicas, such as a quarantine, always passes. The validity of
+    /// such a vote can change with every window, so one replica might otherwise refuse a vote that another
+    /// has already submitted.
     ///
     /// # Errors
     /// Returns an [`OperatorRefusal`] for the first rule that the request breaks.
@@ -347,7 +349,7 @@ impl OperatorState {
     }
 
     /// Initializes the entry of a target that was added in control cycle `cycle` (FOLD-F9). `is_returning` is
-    /// true if the same target occupied this slot before.
+    /// true if the same target had this index before.
     pub(super) fn init_added_target(
         &mut self,
         index: usize,

@@ -59,19 +59,20 @@ impl PolicySignatures {
         self.adopted.as_ref()
     }
 
-    /// Returns the pending signatures, each with its operator's key. Expired signatures are included until
-    /// the next signature arrives.
+    /// Returns the signatures for policy changes that are not adopted yet, each with its operator's key. The
+    /// result may include expired signatures, which are only removed when another signature arrives.
     pub fn pending_signatures(&self) -> impl Iterator<Item = (KeyId, PolicySignature)> {
         self.waiting.iter().map(|(key, signature)| (*key, *signature))
     }
 
-    /// Returns whether all pending signatures are from current operators. Adopted signatures are not checked,
-    /// because they may be from operators of an earlier epoch.
+    /// Returns whether every signature for a pending policy change is from one of `operators`. The signatures
+    /// for the policies in effect are not checked, because they may be from operators of an earlier epoch.
     pub(super) fn is_consistent_with(&self, operators: &Operators) -> bool {
         self.waiting.keys().all(|key| operators.by_key(*key).is_some())
     }
 
-    /// Keeps only the pending signatures whose keys satisfy `stays` (FOLD-N5).
+    /// Keeps a signature for a pending policy change only if `stays` returns `true` for its operator's key
+    /// (FOLD-N5).
     pub(super) fn retain_pending(&mut self, stays: impl Fn(KeyId) -> bool) {
         self.waiting.retain(|key, _| stays(*key));
     }
@@ -204,7 +205,8 @@ pub(super) fn validate_change(
     }
     let missing = || {
         OperatorRefusal::BadPolicies(
-            "the request refers to an unchanged policy that is not among the current policies".to_owned(),
+            "the request asks to keep a policy unchanged, but that policy is not among the current \
+                 policies".to_owned(),
         )
     };
     let policies = list.resolve(&genesis.declared_policies()).ok_or_else(missing)?;
@@ -238,7 +240,7 @@ fn check_steps(genesis: &Genesis) -> Result<(), String> {
         let kind = genesis.target(&action.target).map(|target| &target.kind);
         if let Some(max_step) = kind.and_then(|kind| action.exceeded_max_step(kind)) {
             let (name, target) = (&policy.name, &action.target);
-            return Err(format!("policy {name}: one plan may move {target} by at most {max_step}"));
+            return Err(format!("policy {name}: its step is too large: one plan may move {target} by at most {max_step}"));
         }
     }
     Ok(())
@@ -263,7 +265,7 @@ fn validate_target_change(
     for target in targets.iter().filter(is_new) {
         let refused = |why: &str| Err(OperatorRefusal::BadTargets(format!("target {}: {why}", target.id)));
         if !operators.iter().any(|(_, operator)| operator.owner == target.owner) {
-            return refused("no operator acts for its owner, so it could never be resumed");
+            return refused("no operator acts for its owner, so nobody could resume the target after a stop");
         }
         if operators.is_operator_or_owner(&target.agent) || committee.index_of(&target.agent).is_some() {
             return refused("its agent uses a replica, owner or operator key; give it a separate key");

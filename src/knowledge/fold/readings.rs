@@ -22,8 +22,8 @@ use quorate_types::{Millis, Quantity, WindowIndex};
 /// interval is learned within five exports.
 const MAX_STORED_INTERVALS: usize = 8;
 
-/// The number of recent values that are stored. Three steps between four values distinguish a trend from
-/// noise (FOLD-E3).
+/// The number of recent values that are stored per metric that a policy watches. Four values show three
+/// successive changes, which is enough to distinguish a trend from noise (FOLD-E3).
 pub(super) const REMEMBERED_VALUES: usize = 4;
 
 /// Treats a counter that did not increase as having no samples (FOLD-R8).
@@ -55,8 +55,8 @@ pub(super) fn increase_modes(policies: &[Policy]) -> impl Iterator<Item = Increa
     policies.iter().map(of).chain(policies.iter().flat_map(further))
 }
 
-/// How a policy interprets a counter: which increases count, and whether a zero increase means "no samples".
-/// It is `None` if all policies interpret the indicator in the same way.
+/// How a policy interprets a counter metric: which of its increases are included, and whether an increase of
+/// zero means "no samples". The value is `None` if the interpretation does not depend on the policy.
 pub(super) type CounterSemantics = Option<(IncreaseMode, bool)>;
 
 /// Returns how each indicator's counter is read, in the order of `Genesis::indicators`. Under rules 3,
@@ -184,8 +184,8 @@ impl IndicatorHistory {
         self.last_uncertain = None;
     }
 
-    /// Returns the interval between samples to learn from a window that has samples, or `None` if the window
-    /// yields no usable interval.
+    /// Returns the measurement of a metric's export interval that a window with samples provides. Returns
+    /// `None` if there is no usable measurement, for example after an outage.
     fn interval_to_learn(
         &self,
         window: WindowIndex,
@@ -203,8 +203,8 @@ impl IndicatorHistory {
         distances.max().filter(|longest| self.values.len() == REMEMBERED_VALUES && is_cadence(longest))
     }
 
-    /// Returns the time intervals between the windows of the stored values, and from the last of those
-    /// windows to `next`.
+    /// Returns the time between each two successive windows in which a value was stored. If `next` is given,
+    /// it is treated as one more such window.
     fn recent_distances(
         &self,
         next: Option<WindowIndex>,
@@ -239,8 +239,8 @@ mod tests {
         Genesis::new(rules, Parameters::for_window(WINDOW), Vec::new(), Vec::new())
     }
 
-    /// Returns 40 readings for workers that export at the offsets `phases` within every six windows, and stop
-    /// at window 30.
+    /// Simulates workers that each export a metric once every six windows, at the offsets in `phases`, until
+    /// window 30. Returns the metric's reading in each of 40 windows.
     fn readings(phases: &[u64]) -> Vec<IndicatorReading> {
         let (genesis, mut memory) = (genesis(Rules::Three), IndicatorHistory::default());
         let read = |number: u64| {

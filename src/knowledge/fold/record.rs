@@ -41,8 +41,8 @@ const MAX_ROLLBACK_ATTEMPTS: u32 = 3;
 /// The state, plans and receipts that the fold stores for one target.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
 pub(super) struct TargetRecord {
-    /// The state as it appears in snapshots, except for `judging` and `changing_until`, which are derived
-    /// from `pending`.
+    /// The target's state as the control cycle sees it. Its fields `judging` and `changing_until` are not
+    /// stored here, because they are derived from this record's `pending` field.
     pub(super) state: TargetState,
     /// The newest logged plan, with the certificate that was ordered. It is served to agents.
     #[borsh(skip)]
@@ -58,8 +58,8 @@ pub(super) struct TargetRecord {
     pub(super) receipt_digests: VecDeque<Digest>,
     /// The newest receipt that reports the target's state.
     pub(super) claim: Option<AgentClaim>,
-    /// The observations, manual changes and withdrawals. They are encoded after all records, and only under
-    /// rules 3.
+    /// The target's observed states, manual changes and withdrawn plans. They are encoded separately, after
+    /// the records of all targets, and only under rules 3.
     #[borsh(skip)]
     pub(super) tracking: TargetTrackingState,
 }
@@ -156,9 +156,9 @@ impl TargetRecord {
         Some(if pending.may_be_applied(permit) { by.max(expires) } else { by })
     }
 
-    /// Returns the time until which the target counts towards the limit on concurrent changes (FOLD-P6).
-    /// Notifications and plans that wait for approvals do not count. An agent that is down does not block
-    /// other targets for the whole lifetime of its plan; see FOLD-S7.
+    /// Returns the time until which the target counts towards the limit on the number of targets that may
+    /// change at the same time (FOLD-P6). Notifications and plans that wait for approvals do not count. An
+    /// agent that is down does not block other targets for the whole lifetime of its plan; see FOLD-S7.
     pub(super) fn changing_until(
         &self,
         target: &Target,
@@ -227,8 +227,8 @@ impl TargetRecord {
     }
 }
 
-/// Returns the change to roll back if this plan fails. For a rollback plan, that is the change that it was
-/// meant to revert (FOLD-E5, FOLD-E4).
+/// Returns the record of the state change to roll back if `plan` fails. If `plan` is itself a rollback, the
+/// record describes the original change that it was meant to revert (FOLD-E5, FOLD-E4).
 const fn to_failed_plan(plan: &Plan) -> FailedPlan {
     let policy = plan.policy;
     match plan.reason {

@@ -1,4 +1,4 @@
-//! Builds a shard's roster (rule FOLD-H4).
+//! Builds a shard's roster, which lists the owners, agent keys and labels of its targets (rule FOLD-H4).
 
 use super::{operations::OperatorState, target_controls::TargetControls};
 use quorate_documents::{

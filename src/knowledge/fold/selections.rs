@@ -21,7 +21,8 @@ pub(super) struct SeriesSelectionHistory {
     current: Arc<SeriesSelection>,
     /// The digests of the earlier selections, newest first.
     earlier: Vec<Digest>,
-    /// For each current selector, the number of consecutive earlier selections that contained it.
+    /// For each selector in the current series selection (the set of series that reports carry), the number
+    /// of consecutive earlier selections that also contained it.
     ages: Vec<u8>,
 }
 
@@ -67,8 +68,8 @@ impl SeriesSelectionHistory {
         Ok(Some(EarlierSelection { in_force: &self.current, ages: &self.ages, age }))
     }
 
-    /// Restores the earlier selections from a snapshot. `self` must have been built from the genesis of the
-    /// same snapshot.
+    /// Restores the history of which series the reports had to carry, from a snapshot's `bytes`. `self` must
+    /// have been built from the genesis of the same snapshot.
     pub(super) fn restore(&mut self, bytes: &mut &[u8]) -> io::Result<()> {
         let (earlier, ages) = <(Vec<Digest>, Vec<u8>)>::deserialize(bytes)?;
         if earlier.len() > MAX_EARLIER_SELECTIONS.into()
@@ -77,7 +78,7 @@ impl SeriesSelectionHistory {
         {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "its series selections do not match its policies",
+                "the series that it records as selected do not match its policies",
             ));
         }
         (self.earlier, self.ages) = (earlier, ages);
@@ -85,7 +86,8 @@ impl SeriesSelectionHistory {
     }
 }
 
-/// Omits the current selection, which is derived from the genesis.
+/// Serializes only the earlier series selections. The current one is omitted, because it is derived from the
+/// genesis.
 impl BorshSerialize for SeriesSelectionHistory {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         (&self.earlier, &self.ages).serialize(writer)

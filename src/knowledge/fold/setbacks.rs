@@ -31,8 +31,8 @@ pub(super) struct TemplateFailures {
 }
 
 impl TemplateFailures {
-    /// Records that a policy's plan failed or was undone. It counts only if the policy is a template instance
-    /// that acts on its own target.
+    /// Records that a policy's plan for `target` failed or was undone. The failure is ignored unless the
+    /// policy was generated from a policy template for that target.
     pub(super) fn record(&mut self, policy: &str, target: &TargetId, now: UnixMillis, genesis: &Genesis) {
         let template = genesis.policy(policy).and_then(|policy| genesis.template_for(policy));
         if let Some(Template { policy, .. }) =
@@ -75,8 +75,8 @@ impl TemplateFailures {
         }
     }
 
-    /// Drops the entries for changed templates and removed targets. `before` holds the declared policies
-    /// before the change.
+    /// Drops the recorded plan failures and halts that concern changed policy templates or removed targets.
+    /// `before` holds the declared policies before the change.
     pub(super) fn remove_outdated(&mut self, before: &[Policy], genesis: &Genesis) {
         let stays = |name: &String| {
             genesis

@@ -20,7 +20,8 @@ const BUCKETS_PER_PERIOD: u64 = 30;
 
 const NO_EVENTS: Interval = Interval { low: Quantity::ZERO, median: Quantity::ZERO, high: Quantity::ZERO };
 
-/// The sliding event counts, by policy index. A policy has an entry once its series has had samples.
+/// The event counts over a sliding time period, keyed by the index of the policy that uses them. A policy has
+/// an entry once its series has had samples.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct SlidingCounts(BTreeMap<usize, SlidingCount>);
 
@@ -91,9 +92,9 @@ impl SlidingCounts {
         }
     }
 
-    /// Returns the policies whose counted events have already been acted on (FOLD-S6). `until` returns the
-    /// time up to which a policy's events were handled. A policy qualifies if some of its events precede that
-    /// time, and the later events alone are below its threshold.
+    /// Returns the policies that are over their event-count threshold only because of events that a plan or
+    /// manual change has already handled (FOLD-S6). `until` returns the time up to which a policy's events
+    /// were handled.
     pub(super) fn policies_with_handled_events(
         &self,
         genesis: &Genesis,
@@ -154,7 +155,8 @@ mod tests {
         MergeOutcome::Value(Interval { low: point, median: point, high: point })
     }
 
-    /// Returns the count after each value in `merged`, for a period of `windows` windows.
+    /// Feeds one value of `merged` per window into a sliding event count that covers `windows` windows, and
+    /// returns the count after each value.
     fn counts(
         side: ThresholdSide,
         windows: u64,

@@ -56,9 +56,9 @@ use quorate_documents::{
 };
 use quorate_types::{Committee, CycleNumber, Digest, ReplicaIndex, Shard, TargetId, UnixMillis, WindowIndex};
 
-/// The maximum size of a report's body, in bytes. It allows the default limit of 10,000 series at 300 bytes
-/// each, which is what consensus carries in one command. With the limit of 8 open windows per replica, it
-/// bounds the memory for stored reports.
+/// The maximum size of a report's body, in bytes. It fits the default limit of 10,000 series at 300 bytes
+/// each, and equals the size that consensus can carry in one command. Because at most 8 reports are stored
+/// per replica, this also bounds their memory.
 pub const MAX_REPORT_BODY_BYTES: usize = 3 * 1024 * 1024;
 
 /// The replicated state. It is identical on all replicas that have applied the same commands.
@@ -106,7 +106,8 @@ impl AppliedChanges {
         self.changes.iter().filter_map(as_closed_window)
     }
 
-    /// Returns the newest window that closed. Only this window may produce plans.
+    /// Returns the newest of the windows that this command closed. Plans are made only from that window, not
+    /// from the older ones.
     #[must_use]
     pub fn newest_closed(&self) -> Option<&MergedWindow> {
         self.changes.iter().rev().find_map(as_closed_window)
@@ -240,7 +241,7 @@ impl ReplicatedState {
     }
 
     /// Records the shadow-mode plan that a policy produced in the control cycle that just ran (FOLD-E7). If
-    /// it replaces an earlier shadow-mode plan, returns the score of that plan.
+    /// it replaces an earlier shadow-mode plan, returns the evaluated outcome of the earlier plan.
     pub fn record_advice(&mut self, policy: &str, advice: &Advice) -> Option<FoldChange> {
         let index = self.genesis.target_index(&advice.plan().target)?;
         let indicator = self.genesis.policy_index(policy)?;
@@ -333,13 +334,15 @@ impl ReplicatedState {
         self.targets.newest_plan(self.genesis.target_index(target)?)
     }
 
-    /// Returns the newest window that was closed or skipped, or `None` if there is no agreed time yet.
+    /// Returns the newest window that was closed or skipped, or `None` if the replicas have not yet agreed on
+    /// a first time.
     #[must_use]
     pub fn newest_closed(&self) -> Option<WindowIndex> {
         self.windows.newest_closed()
     }
 
-    /// Returns agreed time, or `None` until a quorum of replicas has a logged time.
+    /// Returns the time on which the replicas have agreed, or `None` until clock readings from a quorum of
+    /// them are logged.
     #[must_use]
     pub const fn now(&self) -> Option<UnixMillis> {
         self.agreed.now()
@@ -475,8 +478,8 @@ impl ReplicatedState {
         }
     }
 
-    /// Starts the verification period of the target's newest plan if the plan is now fully approved
-    /// (FOLD-G6).
+    /// Starts the period after which the effect of the target's newest plan is evaluated, if the plan now has
+    /// all its approvals (FOLD-G6).
     fn start_verification(&mut self, index: usize) {
         let may_act = self.operations.target(index).is_some_and(|permit| permit.mode() == Mode::Act);
         if let Some(now) = self.agreed.now().filter(|_| may_act) {

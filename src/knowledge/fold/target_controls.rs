@@ -99,7 +99,7 @@ impl TargetControls {
         }
     }
 
-    /// Returns the mode, which determines what agents may do with the newest plan.
+    /// Returns the target's mode, which determines whether agents may apply its newest plan.
     #[must_use]
     pub const fn mode(&self) -> Mode {
         self.mode
@@ -155,14 +155,15 @@ impl TargetControls {
             && self.approvals.as_ref().is_none_or(PlanApprovals::is_valid)
     }
 
-    /// Sets the mode for a newly logged plan: waiting if it needs approvals, and act otherwise (FOLD-O6,
-    /// FOLD-G1).
+    /// Sets the target's mode for a newly logged plan: `Waiting` if the plan needs approvals, and otherwise
+    /// `Act`, which lets agents apply it (FOLD-O6, FOLD-G1).
     pub(super) fn set_mode_for_new_plan(&mut self, consent: Option<PlanApprovals>) {
         self.mode = if consent.is_some() { Mode::Waiting } else { Mode::Act };
         self.approvals = consent;
     }
 
-    /// Records an approval, and sets the mode to act once the plan is fully approved (FOLD-G1).
+    /// Records an operator's approval of the newest plan. Once the plan has all its approvals, agents may
+    /// apply it (FOLD-G1).
     pub(super) fn approve(&mut self, operator: &Operator, owner: &str, operators: &Operators) {
         if let Some(consent) = &mut self.approvals
             && consent.approve(operator, owner, operators)
@@ -200,7 +201,7 @@ impl TargetControls {
         }
     }
 
-    /// Keeps only the pending approvals whose keys satisfy `stays` (FOLD-N5).
+    /// Keeps an approval of the waiting plan only if `stays` returns `true` for its operator's key (FOLD-N5).
     pub(super) fn keep_approvals(&mut self, stays: impl Fn(KeyId) -> bool) {
         if let Some(consent) = &mut self.approvals {
             consent.keep_approvals(stays);
@@ -224,14 +225,14 @@ impl TargetControls {
         stop.counter = counter;
     }
 
-    /// Puts the target on hold after a lost quorum (FOLD-N8). The stop belongs to no operator, so only the
-    /// target's owner can lift it.
+    /// Stops the target after the cluster has recovered from a lost quorum (FOLD-N8). No operator issued this
+    /// stop, so only an operator of the target's owner can remove it.
     pub(super) fn hold_after_quorum_loss(&mut self, now: Option<UnixMillis>) {
         self.stop(KeyId::ZERO, StopMode::Hold, 0, now);
     }
 
-    /// Lifts the stops of the given operators (FOLD-O5). If no stop remains and the target has no plan, the
-    /// mode returns to act (FOLD-O6).
+    /// Removes the stops that the given operators issued for this target (FOLD-O5). If no stop remains and
+    /// the target has no plan, its mode returns to `Act`, which lets agents apply plans (FOLD-O6).
     pub(super) fn lift(&mut self, stops: &BTreeSet<KeyId>, cycle: CycleNumber, has_plan: bool) {
         self.stops.retain(|by, _| !stops.contains(by));
         if self.is_stopped() {
@@ -260,8 +261,8 @@ impl TargetControls {
         Ok(())
     }
 
-    /// Binds the key, and unbinds the key that it replaces. A key that was bound before keeps its counter
-    /// (FOLD-O10, FOLD-O12).
+    /// Authorizes an agent key for this target, and unbinds the key in `replaces`, if any. A key that was
+    /// bound before keeps its receipt counter (FOLD-O10, FOLD-O12).
     pub(super) fn bind(&mut self, key: PublicKey, replaces: Option<KeyId>) {
         if let Some(replaced) = replaces {
             self.unbind(replaced);
@@ -280,15 +281,17 @@ impl TargetControls {
         }
     }
 
-    /// Unbinds the key but keeps its counter (FOLD-O11).
+    /// Unbinds an agent key from the target, but keeps the key's receipt counter to prevent replays
+    /// (FOLD-O11).
     pub(super) fn unbind(&mut self, key: KeyId) {
         if let Some(agent) = self.agents.get_mut(&key) {
             agent.bound = false;
         }
     }
 
-    /// Consumes the counter of a receipt signed with this key (FOLD-A3). Returns `None` if the key is not
-    /// bound, or the counter is already used or too old.
+    /// Marks a receipt counter of this agent key as used, and returns whether the receipt is the key's newest
+    /// or arrived late (FOLD-A3). Returns `None` if the key is not bound to the target, or if the counter is
+    /// already used or too old.
     pub(super) fn consume_receipt_counter(&mut self, key: KeyId, counter: u64) -> Option<ReceiptOrder> {
         self.agents.get_mut(&key).filter(|agent| agent.bound)?.consume_counter(counter)
     }
@@ -317,7 +320,7 @@ impl TargetControls {
         self.agents.get(&key).is_some_and(|agent| agent.bound)
     }
 
-    /// Returns the stops that this operator may lift (FOLD-O5).
+    /// Returns the stops of this target that the operator is allowed to remove (FOLD-O5).
     pub(super) fn liftable_stops(
         &self,
         operator: &Operator,
@@ -333,8 +336,8 @@ impl AgentKey {
         Self { key, bound: true, counter: 0, replay_window: 0 }
     }
 
-    /// Returns whether a counter is the newest or is late, or `None` if it is already used or too old
-    /// (FOLD-A3).
+    /// Classifies a receipt's counter as the highest so far for this agent key, or as arriving late. Returns
+    /// `None` if the counter is already used or too old (FOLD-A3).
     fn classify_counter(&self, counter: u64) -> Option<ReceiptOrder> {
         if counter > self.counter {
             return Some(ReceiptOrder::Newest);

@@ -55,8 +55,8 @@ pub(super) struct TargetTable {
     log: MerkleTree,
     /// The number of each shard's newest head.
     numbers: Vec<HeadNumber>,
-    /// The number of the time slot that contained agreed time when it last advanced. Every shard gets a new
-    /// head in each slot.
+    /// The number of the current time slot. Agreed time is divided into slots of equal length, and every
+    /// shard gets a new head in each slot.
     slot: Option<u64>,
     /// A cache of which targets have a change in progress (FOLD-P6), reused between plans. It is derived from
     /// the rest of the state and is not encoded.
@@ -215,8 +215,8 @@ impl TargetTable {
         }
     }
 
-    /// Updates the current time slot after agreed time has advanced, and returns the shards that need a new
-    /// head. Every shard needs one when a new slot starts (FOLD-H2).
+    /// Updates the current time slot (a fixed-length period) after agreed time has advanced, and returns the
+    /// shards that need a new head. Every shard needs one when a new slot starts (FOLD-H2).
     pub(super) fn enter_slot(&mut self, genesis: &Genesis, now: UnixMillis) -> Range<usize> {
         let slot = slot_of(now, genesis.parameters.head_slot);
         if self.slot.replace(slot) == Some(slot) { 0..0 } else { 0..self.numbers.len() }
@@ -318,7 +318,7 @@ impl TargetTable {
         }
     }
 
-    /// Clears the cache of changing targets, because any target may have started or stopped changing
+    /// Clears the cached set of targets that have a change in progress, because that set may be outdated
     /// (FOLD-P6).
     pub(super) fn invalidate_changing(&mut self) {
         self.changing = None;
@@ -566,7 +566,8 @@ impl TargetTable {
     }
 
     /// Records a policy's shadow-mode plan (FOLD-E7). `seen` holds the newest values of the policy's
-    /// indicator. If the plan replaces an earlier shadow-mode plan, returns the score of the earlier one.
+    /// indicator. If the plan replaces an earlier shadow-mode plan, returns the evaluated outcome of the
+    /// earlier one.
     pub(super) fn record_advice(
         &mut self,
         index: usize,
@@ -590,8 +591,8 @@ impl TargetTable {
         Some(advice_scored_change(policy, &plan.target, superseded, AdviceOutcome::Unknown))
     }
 
-    /// Scores each shadow-mode plan whose deadline falls in this closed window, by what happened to its
-    /// symptom without the plan (FOLD-E8).
+    /// Evaluates each shadow-mode plan whose deadline falls in this closed window. Such a plan is never
+    /// applied, so the result shows how its symptom developed without it (FOLD-E8).
     pub(super) fn score_advice(&mut self, closed: &MergedWindow, genesis: &Genesis) -> Vec<FoldChange> {
         let end = closed.window.close(genesis.parameters.window);
         let mut changes = Vec::new();
@@ -612,7 +613,7 @@ impl TargetTable {
     }
 
     /// Compares the states that agents reported with this window's series, and returns a finding for each
-    /// contradiction (FOLD-D1 to FOLD-D4).
+    /// target whose metrics contradict its reported state (FOLD-D1 to FOLD-D4).
     pub(super) fn check_reported_states(
         &mut self,
         closed: &MergedWindow,
@@ -715,8 +716,8 @@ fn effect_evaluated_change(
     FoldChange::EffectSettled { target: target.clone(), seq: pending.seq, plan: pending.plan, effect }
 }
 
-/// Returns the number of the slot that contains `now`. Slots are counted from the Unix epoch, so that all
-/// replicas enter them together.
+/// Returns the number of the time slot that contains `now`. Slots have the length `slot` and are counted from
+/// the Unix epoch, so that all replicas enter them together.
 const fn slot_of(now: UnixMillis, slot: Millis) -> u64 {
     match now.as_millis().checked_div(slot.as_millis()) {
         Some(number) => number,

@@ -56,7 +56,7 @@ mod targets;
 mod windows;
 
 const WINDOW: Millis = Millis::from_secs(10);
-/// The first agreed time in most tests, in seconds. It opens window 100.
+/// The first time on which the replicas agree in most tests, in seconds. It is the start of window 100.
 const START_SECS: u64 = 1000;
 
 /// A test harness: a committee's keys, one fold state, and helpers that apply commands to it.

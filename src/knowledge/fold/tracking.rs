@@ -13,7 +13,8 @@ use quorate_documents::{
 };
 use quorate_types::{CycleNumber, Millis, UnixMillis};
 
-/// The maximum backoff. A repaired target waits at most this long for its next plan.
+/// The maximum backoff for a target whose plans were not applied. Once the target is repaired, it waits at
+/// most this long for its next plan.
 const LONGEST_BACKOFF: Millis = Millis::from_secs(600);
 
 /// The data about one target that only rules 3 keep: its observed states, manual changes and unapplied plans.
@@ -28,11 +29,12 @@ pub(super) struct TargetTrackingState {
     /// For each policy that has changed the target, the time up to which the events that the policy counts
     /// have already been acted on.
     pub(super) answered: BTreeMap<String, UnixMillis>,
-    /// The time at which a plan without a receipt is withdrawn. A newer plan does not postpone it.
+    /// The time at which the target's plan is withdrawn if no agent has sent a receipt by then. Logging a
+    /// newer plan does not postpone this time.
     pub(super) withdraw_at: Option<UnixMillis>,
     pub(super) withdrawal: Option<Withdrawal>,
-    /// The time of the newest plan that was undone. It ensures that a plan reverted in several steps counts
-    /// as undone only once.
+    /// The time of the newest plan that a manual change undid. It is stored so that a plan that is reverted
+    /// in several steps counts as undone only once.
     pub(super) undone: Option<UnixMillis>,
 }
 
@@ -116,7 +118,7 @@ impl TargetTrackingState {
     }
 
     /// Returns whether the target gets no plans because it is in backoff, or because its plans were
-    /// repeatedly undone by hand (FOLD-S10).
+    /// repeatedly undone by hand. An operator can end both conditions by resuming the target (FOLD-S10).
     pub(super) const fn needs_resume(&self) -> bool {
         self.restraints.is_contested() || self.restraints.backoff_until.is_some()
     }

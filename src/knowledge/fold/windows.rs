@@ -24,8 +24,8 @@ use quorate_documents::{
 use quorate_types::{CommitteeSize, Digest, ReplicaIndex, UnixMillis, WindowIndex};
 
 /// The maximum number of open windows for which one replica's reports are stored (FOLD-W5). It is two more
-/// than the default deadline covers, so a brief disruption loses no reports, and small enough that a replica
-/// cannot exhaust its peers' memory.
+/// than the number of windows that can be open under the default deadline, so a brief disruption loses no
+/// reports. It is also small enough that a replica cannot exhaust its peers' memory.
 pub(super) const MAX_OPEN_WINDOWS: usize = 8;
 
 /// A logged report, stored until its window closes.
@@ -58,7 +58,8 @@ pub(super) struct OpenWindows {
 }
 
 impl OpenWindows {
-    /// Opens the first window, unless one has already been opened (FOLD-W1).
+    /// Opens the cluster's first window, whose index is `first`, unless a window has already been opened
+    /// (FOLD-W1).
     pub(super) fn open_first(&mut self, first: WindowIndex) {
         self.next.get_or_insert(first);
     }
@@ -264,9 +265,8 @@ pub(super) fn weighted_summaries<'a>(
     distinct.into_values().collect()
 }
 
-/// Returns whether a selector was added so recently that too few of the window's reports include it. The
-/// other reports may contain only some of the selector's series: those that older selectors also match
-/// (MERGE-12).
+/// Returns whether a series selector was added so recently that too few of a window's reports were built with
+/// it. A report that was built without the selector may lack some of the series that it matches (MERGE-12).
 pub(super) fn is_too_new(
     selector: &Selector,
     reports: &Reports,
@@ -281,7 +281,8 @@ pub(super) fn is_too_new(
     with_it < reports.len() && !has_enough_reports(size, with_it)
 }
 
-/// Returns, for each report, the series that the reporting replica was still waiting for.
+/// Returns, for each report, the series that are still active but did not export a sample in the report's
+/// window.
 pub(super) fn awaited_series(reports: &Reports, rules: Rules) -> Vec<AwaitedSeries<'_>> {
     reports.values().map(|held| AwaitedSeries::new(rules, &held.summary)).collect()
 }

@@ -38,7 +38,7 @@ use quorate_types::{
 pub struct MergedWindow {
     /// The index of the window.
     pub window: WindowIndex,
-    /// The control cycle that started when the window closed.
+    /// The number of the control cycle that started when the window closed.
     pub cycle: CycleNumber,
     /// The agreed time at which the window closed.
     pub closed_at: UnixMillis,
@@ -46,8 +46,8 @@ pub struct MergedWindow {
     pub finality: Finality,
     /// The replicas whose reports were logged, and the sources from which each may have missed samples.
     pub reporters: Vec<(ReplicaIndex, MissedSamples)>,
-    /// One reading for each indicator of the current policies, in order. The policies' main indicators come
-    /// first.
+    /// One reading for each metric query (indicator) of the current policies. Each policy's main query comes
+    /// first, in policy order, followed by the policies' additional queries.
     pub readings: Vec<IndicatorReading>,
     /// Every series in the reports that were merged, with each statistic merged separately.
     pub series: BTreeMap<SeriesKey, BTreeMap<Statistic, Interval>>,
@@ -82,7 +82,8 @@ impl MergedWindow {
 pub enum ReceiptOrder {
     /// The counter is the highest so far, so the receipt gives the target's current state.
     Newest,
-    /// A higher counter is already logged. The receipt was committed late and describes only a past state.
+    /// A receipt with a higher counter from the same agent key is already logged. This receipt was committed
+    /// late and describes only a past state of the target.
     Late,
 }
 
@@ -96,8 +97,8 @@ pub enum PlanEffect {
     Better,
     /// The symptom persists and is no weaker than when the plan was logged.
     Worse,
-    /// The symptom is weaker but persists, the metrics are unclear, the plan was not applied, or a newer plan
-    /// superseded it.
+    /// The plan's effect cannot be determined: the symptom is weaker but persists, the metrics are unclear,
+    /// the plan was not applied, or a newer plan superseded it.
     Inconclusive,
 }
 
@@ -135,9 +136,11 @@ pub struct PolicyChange {
 pub enum AdviceOutcome {
     /// The symptom ended without intervention, so the shadow-mode plan was unnecessary.
     Needless,
-    /// The symptom is no weaker than when the shadow-mode plan was made, so not acting counts as a mistake.
+    /// The symptom is at least as bad as when the shadow-mode plan was made, so not applying that plan counts
+    /// as a mistake.
     Regretted,
-    /// The symptom is weaker but persists, the metrics are unclear, or the target changed in the meantime.
+    /// The shadow-mode plan cannot be evaluated: the symptom is weaker but persists, the metrics are unclear,
+    /// or the target changed in the meantime.
     Unknown,
 }
 
@@ -150,7 +153,8 @@ impl AdviceOutcome {
 }
 
 impl From<PlanEffect> for AdviceOutcome {
-    /// Interprets `effect` as the effect of taking no action.
+    /// Converts the way a symptom developed without any action into the outcome of the shadow-mode plan that
+    /// was not applied.
     fn from(effect: PlanEffect) -> Self {
         match effect {
             PlanEffect::Better => Self::Needless,
@@ -190,14 +194,14 @@ pub enum FoldChange {
     TimeMoved(UnixMillis),
     /// A window closed, and its values are final.
     WindowClosed(MergedWindow),
-    /// A range of windows without reports was skipped. The gap produces one finding and uses one cycle
-    /// number, but runs no control cycle.
+    /// A range of windows was skipped because no replica reported on them. The whole range produces one
+    /// finding and uses up one cycle number, but no control cycle runs for it.
     Gap {
         /// The first skipped window.
         first: WindowIndex,
         /// The last skipped window.
         last: WindowIndex,
-        /// The cycle number assigned to the gap.
+        /// The control cycle number that the skipped range of windows uses up.
         cycle: CycleNumber,
     },
     /// Analysis produced a finding.
@@ -245,13 +249,14 @@ pub enum FoldChange {
         /// The plan's effect on the symptom.
         effect: PlanEffect,
     },
-    /// A shadow-mode plan reached its verification deadline, and was scored by what happened without it.
+    /// A shadow-mode plan reached its verification deadline, and was evaluated by how its symptom developed
+    /// without the plan being applied.
     AdviceScored {
         /// The name of the policy that produced the shadow-mode plan.
         policy: String,
         /// The target of the shadow-mode plan.
         target: TargetId,
-        /// The shadow-mode plan that was scored.
+        /// The shadow-mode plan that was evaluated.
         advice: Box<PendingAdvice>,
         /// What happened to the symptom without the shadow-mode plan.
         regret: AdviceOutcome,
@@ -267,8 +272,8 @@ pub enum FoldChange {
     OperatorRequestLogged {
         /// The verified request.
         request: Box<VerifiedOperatorRequest>,
-        /// The first head of each shard that reflects the request. These heads, or newer ones, are derived
-        /// later in the same block.
+        /// For each affected shard, the number of the first head that reflects the operator's request. These
+        /// heads, or newer ones, are derived later in the same block.
         heads: Vec<(Shard, HeadNumber)>,
     },
     /// A target's status changed for a reason other than a plan or receipt.

@@ -46,12 +46,14 @@ pub enum ControlCommand {
         /// [`first_invalid_signature`](crate::evidence::first_invalid_signature).
         place: u16,
     },
-    /// The root that starts the next epoch. Programs that predate this command skip it (rule FOLD-N6).
+    /// The root that starts the next epoch. Versions of quorate that predate this command ignore it (rule
+    /// FOLD-N6).
     Root {
         /// The signed envelope as JSON.
         envelope: Vec<u8>,
     },
-    /// One replica's counters about its peers (since rules version 2).
+    /// One replica's counts of the messages, votes and proposals that it observed from its peers (since rules
+    /// version 2).
     Conduct(ConductStatement),
     /// An agent's report of its targets' observed states (since rules version 3).
     StateReport {

@@ -16,9 +16,10 @@ pub enum PlanRefusal {
     UnknownTarget,
     /// The policy named in the plan is not one of the current policies.
     UnknownPolicy,
-    /// The plan's `prev` is no longer the target's newest logged plan.
+    /// The plan's predecessor, which its `prev` field names, is no longer the target's newest logged plan.
     Superseded,
-    /// The plan was committed too long after it was issued: agreed time has passed its activation limit.
+    /// The plan was committed too late: more than the maximum allowed delay (the activation limit) has passed
+    /// since it was issued.
     Late,
     /// The same plan is already logged.
     Duplicate,
@@ -92,7 +93,8 @@ impl ReceiptRefusal {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum OperatorRefusal {
-    /// The action on replicas that the operator voted for cannot be applied in the current state.
+    /// The operator voted for an action on replicas, such as a quarantine, that cannot be applied in the
+    /// current state.
     #[error("{0}")]
     Motion(String),
     /// The request is malformed, or is not signed for this cluster and epoch by an operator in the root.
@@ -137,10 +139,10 @@ pub enum OperatorRefusal {
     /// The target is not stopped.
     #[error("target {0} is not stopped")]
     NotStopped(TargetId),
-    /// The target was stopped again after the stops that the resume request lists.
+    /// An operator stopped the target again, and the resume request covers only earlier stops.
     #[error(
-        "target {target} was stopped by {operator} after the stops that this resume request lists; \
-         review the current stops and try again"
+        "target {target} was stopped by {operator} after the stops that this resume request would \
+             lift; review who has stopped the target, then resume it again"
     )]
     StoppedLater {
         /// The stopped target.
@@ -162,7 +164,8 @@ pub enum OperatorRefusal {
         target: TargetId,
         /// The target's owner.
         owner: String,
-        /// A hint about who is permitted, appended to the message. It may be empty.
+        /// A hint about which operators are permitted to perform the action. It is appended to the error
+        /// message and may be empty.
         also: &'static str,
     },
     /// The agent's key is not a valid public key.
@@ -193,8 +196,8 @@ pub enum OperatorRefusal {
     },
     /// An operator of the same owner has already approved the plan.
     #[error(
-        "{by} has already approved the plan for {owner}; the remaining approvals must come from operators \
-         of other owners"
+        "{by} has already approved the plan on behalf of {owner}; the remaining approvals must come \
+             from operators of other owners"
     )]
     OwnerHasApproved {
         /// The operator who already approved the plan.
@@ -345,7 +348,7 @@ pub enum RootRefusal {
     /// The next epoch could not reach a quorum without its new replicas.
     #[error(
         "only {stay} of the root's replicas are in the current committee, but the next epoch needs \
-         {needed} to start: change fewer replicas at a time"
+             {needed} current replicas to start: change fewer replicas at a time"
     )]
     TooFewStay {
         /// The number of current replicas that remain in the next committee.
@@ -362,7 +365,8 @@ pub enum RootRefusal {
     /// The root expires within 24 hours.
     #[error("the root expires at {}: it must remain valid for at least 24 more hours", Utc(*.0))]
     Expires(UnixMillis),
-    /// The root changes parameters that a state under rules 1 does not store.
+    /// The root changes cluster parameters, such as the window length, which is not possible while the
+    /// current epoch uses rules version 1.
     #[error(
         "parameters cannot change while the current epoch uses rules 1: leave window, series_limit and \
          checkpoint_interval out of this draft, and change them in the next one"
@@ -371,8 +375,8 @@ pub enum RootRefusal {
     /// The root restarts the cluster after a lost quorum, but this replica has not closed the previous epoch
     /// with `quorate cluster close`.
     #[error(
-        "this recovery root continues from the state of closed replicas, but this replica has not \
-         closed epoch {0}: see `quorate cluster close --help`"
+        "this root recovers from a lost quorum, which requires closing the old epoch first, but this \
+             replica has not closed epoch {0}: see `quorate cluster close --help`"
     )]
     NotClosed(Epoch),
     /// The root is signed in advance for a protocol switch (a standby root), but cannot be queued.
@@ -384,7 +388,7 @@ impl RootRefusal {
     /// The refusal for a standby root (signed in advance for a protocol switch) under rules 1, which do not
     /// support such roots.
     pub const STANDBY_TOO_SOON: Self =
-        Self::Standby("standby roots require rules 2; start an epoch with rules 2 first");
+        Self::Standby("standby roots (roots signed in advance) require rules 2; start an epoch with rules 2 first");
 
     /// Returns the name used in Postgres and as a metric label.
     #[must_use]
@@ -407,7 +411,8 @@ pub enum EvidenceRefusal {
     #[error("the same offence has already been proven")]
     Duplicate,
     /// The limit of proofs of this kind against the replica has been reached.
-    #[error("{MAX_PROOFS} offences of this kind have already been proven against the replica")]
+    #[error("{MAX_PROOFS} offences of this kind have already been proven against the replica, which is the \
+         maximum that is recorded")]
     Enough,
 }
 

@@ -87,7 +87,7 @@ impl TargetList {
                 Some(_) => {
                     return Err(format!(
                         "target {}: only the limits can change, not the kind, unit, owner or initial \
-                         agent; remove the target first",
+                             agent; to change those, remove the target first and then add it again",
                         target.id
                     ));
                 }
@@ -122,8 +122,8 @@ impl TargetList {
         Ok(wanted)
     }
 
-    /// Returns the digest of the current definitions of the listed targets. It excludes other targets, so
-    /// those may change concurrently.
+    /// Returns the digest of the current definitions of the targets in this list. Targets that are not in the
+    /// list do not affect the digest, so they may be changed concurrently.
     #[must_use]
     pub fn current_definitions_digest(&self, in_force: &[Target]) -> Digest {
         let before: Vec<Option<&Target>> =

@@ -24,12 +24,13 @@ pub struct AppliedHeight {
     pub digest: Digest,
     /// The agreed time after the newest applied block.
     pub agreed_time: UnixMillis,
-    /// The epoch of the newest applied block. The replica has signed nothing for an earlier epoch since then.
+    /// The epoch of the newest applied block. The replica has signed no message for an earlier epoch since it
+    /// applied that block.
     pub signed_epoch: Epoch,
     /// The highest view in `signed_epoch` in which the replica is known to have signed a message.
     pub signed_view: View,
-    /// The highest height that the replica is known to have signed for in `signed_view`, or zero if none was
-    /// recorded.
+    /// The highest block height for which the replica is known to have signed a message in `signed_view`, or
+    /// zero if none was recorded.
     pub signed_height: Height,
 }
 

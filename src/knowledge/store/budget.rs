@@ -7,13 +7,15 @@ use std::num::NonZeroU32;
 
 use quorate_documents::rules::Rules;
 
-/// The default size limit in GB. It holds three to four days of 10,000 series, or two weeks of 2,500.
+/// The default size limit of a replica's database, in GB. That is enough for three to four days of history
+/// with 10,000 series, or two weeks with 2,500 series.
 const DEFAULT_GB: u32 = 15;
 
 /// The disk space limit of a database, and whether it may use compact storage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StorageBudget {
-    /// Whether large windows are stored as arrays.
+    /// Whether the values of a window with many series may be stored compactly, as arrays instead of one row
+    /// each.
     pub may_pack: bool,
     /// The limit on the total size of all tables, in bytes. `None` means no limit.
     pub most_bytes: Option<i64>,
@@ -29,7 +31,7 @@ impl StorageBudget {
     }
 
     /// Returns the database size above which the oldest day of data is dropped. This is 90% of the size
-    /// limit, which leaves headroom until the next retention sweep.
+    /// limit, which leaves headroom until old data is next deleted.
     pub(crate) fn drop_threshold(self) -> Option<i64> {
         self.most_bytes.map(|most| most / 10 * 9)
     }

@@ -56,8 +56,9 @@ pub(crate) const SESSION_SETTINGS: &str = "SET timezone = 'UTC';
     SET tcp_keepalives_count = 3;
     SET jit = off";
 
-/// The timeout for opening a second connection, which tests for a pooler in transaction mode. A timeout means
-/// that the pooler has no capacity for another session, so it is in session mode.
+/// The timeout for opening a second database connection, which is used to detect a connection pooler in
+/// transaction mode. If it expires, the pooler has no capacity for another session and is assumed to be in
+/// session mode.
 const POOLER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The supported URL parameters. Unknown ones are rejected, because sqlx would log them with their values,
@@ -88,8 +89,8 @@ const LIBPQ_PARAMETERS: [&str; 15] = [
 /// The ID of the advisory lock that the database's writer holds. It is "quorate" in ASCII.
 const WRITER_LOCK: i64 = 0x0071_756f_7261_7465;
 
-/// The migrations known to programs that support only rules 1. Those programs reject a database with any
-/// other migration, so this set must never grow.
+/// The database migrations known to versions of quorate that support only rules 1. Those versions reject a
+/// database with any other migration, so this set must never grow.
 static MIGRATIONS: Migrator = sqlx::migrate!("../../../migrations");
 
 /// The migrations added after [`MIGRATIONS`]. They only add objects that older programs do not need, and are
@@ -130,10 +131,11 @@ pub struct StoreWriter {
     pub(crate) window: Millis,
     pub(crate) generation: i64,
     pub(crate) epoch: Epoch,
-    /// See [`StoreIdentity::begins`].
+    /// The height at which the current epoch starts, and the parent digest of its first block. See
+    /// [`StoreIdentity::begins`].
     pub(crate) begins: Option<(Height, Digest)>,
     pub(crate) applied: AppliedHeight,
-    /// See [`Self::note_signed`].
+    /// The newest view and height that the replica has signed durably. It is set by [`Self::note_signed`].
     signed: (View, Height),
     pub(crate) gap: Option<LogGap>,
     pub(crate) budget: StorageBudget,
@@ -433,8 +435,9 @@ async fn check_owner(connection: &mut PgConnection, identity: StoreIdentity) -> 
     if is_ours { Ok(()) } else { Err(ConnectError::WrongReplica { cluster, epoch, replica }) }
 }
 
-/// Returns whether any of these migrations are pending. Rejects a schema from a different build, or from a
-/// newer program unless that only made additions.
+/// Returns whether any of `migrations` have not been applied to the database yet. Fails if the database has a
+/// migration that differs from this program's. Also fails if it has a newer migration, unless `migrations` is
+/// set to ignore unknown ones.
 async fn has_pending_migrations(
     connection: &mut PgConnection,
     migrations: &Migrator,
@@ -509,8 +512,8 @@ async fn migrate(connection: &mut PgConnection) -> Result<(), ConnectError> {
     Ok(())
 }
 
-/// Stores the digest of a new epoch's genesis block as the digest of the last applied block. That block is
-/// never committed, but it replaces the previous epoch's last block as the parent of the first new block.
+/// Stores the digest of a new epoch's genesis block in place of the digest of the last applied block. The
+/// genesis block is never committed, but the epoch's first committed block names it as its parent.
 async fn link_epoch_genesis(
     connection: &mut PgConnection,
     identity: StoreIdentity,

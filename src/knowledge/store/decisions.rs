@@ -200,9 +200,9 @@ impl StoreWriter {
     }
 }
 
-/// Stores a receipt and updates its plan's state. As in the fold, a receipt that refuses the plan does not
-/// override the states applied and rolled back, because such a receipt comes from another agent or a later
-/// attempt.
+/// Stores a receipt and updates the state of its plan. A receipt that refuses the plan does not change a plan
+/// that is already marked as applied or rolled back, because such a receipt comes from another agent or a
+/// later attempt.
 pub(crate) async fn insert_receipt(
     connection: &mut PgConnection,
     position: ChangePosition,
@@ -447,7 +447,8 @@ struct RefusalKey {
     subject: RefusalSubject,
 }
 
-/// The position of the first refusal of a group in its block, and the number of refusals in the group.
+/// For a set of identical command refusals in one block: the position of the first refusal, and the number of
+/// refusals.
 struct RefusalCount {
     first: i32,
     commands: i32,

@@ -71,8 +71,9 @@ pub enum ConnectError {
     /// The database that this process was writing to no longer has any tables. A restore may be about to
     /// start.
     #[error(
-        "the database is empty, but held blocks before: you can restore a backup into it now; \
-         otherwise it is refilled from the journal after a delay, or immediately after a restart"
+        "the database is empty, although this replica has already stored blocks in it: you can restore \
+             a backup into it now; otherwise it is refilled from the journal after a delay, or immediately \
+             after a restart"
     )]
     Emptied,
     /// The Postgres version is too old.
@@ -196,7 +197,7 @@ pub enum ApplyError {
     /// The database holds a different log. It must not be written to again.
     #[error("{what} at height {height} has diverged: the database has {stored}, the log has {got}")]
     Diverged {
-        /// A description of the item that differs.
+        /// A description of the item that differs between the database and the log.
         what: &'static str,
         /// The height at which the database and the log differ.
         height: Height,

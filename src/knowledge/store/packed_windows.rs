@@ -37,8 +37,8 @@ impl SparseArray {
     }
 }
 
-/// The array columns of one packed row. `kind`, `since_ms` and `learned_interval_ms` are used only for
-/// indicator readings.
+/// The array columns of one database row that stores many values of a window compactly. `kind`, `since_ms`
+/// and `learned_interval_ms` are used only for the readings of policies, not for series values.
 #[derive(Default)]
 struct PackedRow {
     billionths: SparseArray,
@@ -141,8 +141,8 @@ pub(crate) async fn insert_readings(
     Ok(())
 }
 
-/// Creates the table's partition for this day if it is missing. Packed tables get partitions only for days on
-/// which a window is large enough to be packed.
+/// Creates the table's partition for this day if it is missing. Tables that store values as arrays get a
+/// partition only for days on which a window has enough values to need that format.
 async fn ensure_day_partition(
     connection: &mut PgConnection,
     table: &'static str,

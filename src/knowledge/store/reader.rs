@@ -17,8 +17,8 @@ use crate::{
 };
 use quorate_types::{CycleNumber, Digest, TargetId};
 
-/// The timeout for one read. Clients wait 3 s for a replica, and must still receive the documents that are in
-/// memory.
+/// The timeout for one database read. It is shorter than the 3 s that clients wait for a replica, so that
+/// they still receive the documents held in memory when the database is slow.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long reads fail immediately after a timeout. Without this backoff, listing all targets would wait for
@@ -37,7 +37,7 @@ struct ReaderSession {
     timed_out_at: Option<Instant>,
 }
 
-/// A query on the archive. Each kind returns a single column of bytes.
+/// A query for stored plans or evidence bundles. Each kind of query returns a single column of bytes.
 #[derive(Clone, Copy)]
 enum ArchiveQuery<'a> {
     Plans { target: &'a TargetId, before: CycleNumber, limit: usize },

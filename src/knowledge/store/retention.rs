@@ -27,14 +27,15 @@ const LOG_TARGET: &str = "quorate::knowledge::store::retention";
 /// midnight.
 pub const PRECREATED_DAYS: u32 = 1;
 
-/// The maximum number of tables that one sweep drops. A sweep then delays the storing of new blocks by only
-/// milliseconds, even after long downtime.
+/// The maximum number of tables that one retention sweep (a pass that deletes old data) drops. With this
+/// limit, a sweep delays the storing of new blocks by only milliseconds, even after long downtime.
 const TABLES_PER_SWEEP: i64 = 8;
 
-/// The maximum number of rows that one sweep deletes from one table, so that blocks are not delayed.
+/// The maximum number of rows that one retention sweep deletes from one table, so that storing new blocks is
+/// not delayed.
 const ROWS_PER_SWEEP: i64 = 10_000;
 
-/// The maximum number of heads that one sweep deletes. Each can be 150 KB.
+/// The maximum number of heads that one retention sweep deletes. Each head can be 150 KB.
 const HEADS_PER_SWEEP: i64 = 500;
 
 /// The regular expression for the names of daily partitions. Its only capture group is the date.
@@ -124,14 +125,14 @@ impl StoreWriter {
             tracing::info!(
                 target: LOG_TARGET,
                 bytes = found.bytes,
-                "the database is near database_max_gb: dropping its oldest day"
+                "the database is near database_max_gb: deleting the oldest day of data"
             );
         } else {
             tracing::warn!(
                 target: LOG_TARGET,
                 bytes = found.bytes,
-                "the database is near or above database_max_gb and has no old day left to drop: raise \
-                     that limit, or archive the table evidence_bundles"
+                "the database is near or above database_max_gb and has no data from earlier days left \
+                     to delete: raise that limit, or archive the table evidence_bundles"
             );
         }
         Ok(day)
@@ -158,9 +159,9 @@ impl StoreWriter {
         Ok(removed.rows_affected())
     }
 
-    /// Deletes the rows of all blocks that precede the oldest stored window. Deletes nothing unless that
-    /// window starts before `oldest_day_ends`, because otherwise the database is too young for rows to have
-    /// expired. Returns the largest number of rows deleted from one table.
+    /// Deletes the rows that belong to blocks older than the oldest stored window, and returns the largest
+    /// number of rows deleted from one table. Nothing is deleted unless that window starts before
+    /// `oldest_day_ends`, because no rows can have expired in a younger database.
     async fn remove_old_rows(&mut self, oldest_day_ends: UnixMillis) -> Result<i64, StatementError> {
         sqlx::query_scalar!(
             r#"WITH oldest AS (
@@ -197,8 +198,9 @@ impl StoreWriter {
         .map_err(StatementError::for_table("refusals, conduct_facts, advice, window_gaps or block_headers"))
     }
 
-    /// Deletes series that no remaining window uses, and returns their number. It deletes none while a window
-    /// stored by an older program remains, because that window's series are not marked as used.
+    /// Deletes the series that no stored window uses, and returns their number. Nothing is deleted while the
+    /// database still has a window written by an older version of quorate, because that version did not mark
+    /// series as used.
     async fn remove_unused_series(&mut self) -> Result<i64, StatementError> {
         let removed = sqlx::query!(
             "DELETE FROM series WHERE id IN (
@@ -247,8 +249,8 @@ impl StoreWriter {
         Ok(())
     }
 
-    /// Returns the oldest partitions for days before the day that contains `day`, and leftover detached
-    /// partitions of any day.
+    /// Returns the daily partitions to drop: the oldest of those that precede the day containing `day`, and
+    /// any partition that an earlier cleanup left detached.
     async fn tables_to_drop(&mut self, day: UnixMillis) -> Result<Vec<OldTable>, StatementError> {
         sqlx::query_as!(
             OldTable,

@@ -23,12 +23,12 @@ use quorate_types::{CycleNumber, Digest, WindowIndex};
 /// copies of its rows in memory, and the connection keeps a buffer as large as the largest statement.
 const ROWS_PER_STATEMENT: usize = 2_000;
 
-/// The number of values above which a window's values are packed, if packing is allowed. Stored as one row
-/// each, this many values per window take 2 GB a day with 10 s windows.
+/// The number of values in a window above which they are stored compactly as arrays, if that format is
+/// allowed. Stored as one row each, this many values per window take 2 GB a day with 10 s windows.
 const MAX_UNPACKED_VALUES: usize = 2_000;
 
-/// The number of readings above which a window's readings are packed, if packing is allowed. Stored as one
-/// row each, this many readings per window take 0.4 GB a day.
+/// The number of policy readings in a window above which they are stored compactly as arrays, if that format
+/// is allowed. Stored as one row each, this many readings per window take 0.4 GB a day.
 const MAX_UNPACKED_READINGS: usize = 512;
 
 /// Stores a closed window with its readings and values. Creates the day's partitions if they do not exist

@@ -94,7 +94,7 @@ pub enum MergeOutcome {
     Unknown,
 }
 
-/// A group of counted reports that have the same summary and missed the same sources.
+/// A group of replicas' reports for one window that have the same summary and missed the same sources.
 ///
 /// Replicas that received the same samples produce byte-identical summaries, so a window usually has one
 /// group.
@@ -111,7 +111,8 @@ pub struct ReportGroup<'a> {
     pub earlier: Option<EarlierSelection<'a>>,
 }
 
-/// The unmerged values of several indicators in each counted report (MERGE-8).
+/// The values of several metric queries (indicators) in each replica's report, before the reports are merged
+/// (MERGE-8).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct PerReportValues {
     /// For each group of identical reports, the value of each indicator in order (`None` if it has no
@@ -121,14 +122,15 @@ pub struct PerReportValues {
     pub one_honest: usize,
 }
 
-/// The counted reports of one window. The caller has already applied rule MERGE-1.
+/// The reports of one window that take part in merging. The caller has already removed those that may have
+/// missed samples from any source (MERGE-1).
 #[derive(Clone, Debug)]
 pub struct CountedReports<'a> {
     rules: Rules,
     size: CommitteeSize,
     counted: usize,
     distinct: Vec<ReportGroup<'a>>,
-    /// One index for each entry of `distinct`.
+    /// A lookup index of the series in each group of identical reports, in the order of `distinct`.
     indexed: Vec<IndexedReport<'a>>,
     /// The sources that the genesis and its policies name. All other sources count as unnamed.
     named: BTreeSet<&'a SourceId>,
@@ -155,8 +157,8 @@ impl<'a> CountedReports<'a> {
         Self { rules, size, counted, indexed, distinct, named }
     }
 
-    /// Returns whether a report that may lack the samples in `missed` is counted for `source` (MERGE-9). If
-    /// `source` is `None`, the report must be usable for all sources.
+    /// Returns whether a report can be used to merge values from `source`, given that it may lack the samples
+    /// in `missed` (MERGE-9). If `source` is `None`, the report must be usable for all sources.
     fn counts_for_source(&self, missed: &MissedSamples, source: Option<&SourceId>) -> bool {
         match (missed, source) {
             (MissedSamples::Nothing, _) => true,
@@ -170,13 +172,14 @@ impl<'a> CountedReports<'a> {
         }
     }
 
-    /// Returns whether a group of reports is counted for a selector (MERGE-9 and MERGE-12).
+    /// Returns whether a group of identical reports can be used to merge the series that `selector` matches
+    /// (MERGE-9 and MERGE-12).
     fn counts_for(&self, weighted: &ReportGroup<'_>, selector: &Selector) -> bool {
         self.counts_for_source(weighted.missed, selector.source.as_ref())
             && weighted.earlier.is_none_or(|earlier| earlier.has_selector(selector))
     }
 
-    /// Merges an indicator's value across all reports that are counted for it.
+    /// Merges an indicator's value across all reports that cover its source and its series.
     #[must_use]
     pub fn indicator(&self, indicator: &Indicator) -> MergeOutcome {
         self.merge_indicator(indicator, IncreaseMode::InWindow)
@@ -199,8 +202,8 @@ impl<'a> CountedReports<'a> {
         self.merge(&mut values, silent)
     }
 
-    /// Returns whether enough reports for a merge list a series that matches the selector and is active but
-    /// did not export in this window (MERGE-17).
+    /// Returns whether `selector` matches a series that is still active but did not export in this window.
+    /// Only a series that enough reports list to allow a merge is considered (MERGE-17).
     pub(crate) fn has_awaited_series(&self, selector: &Selector) -> bool {
         let awaiting = self
             .distinct
@@ -210,8 +213,8 @@ impl<'a> CountedReports<'a> {
         has_enough_reports(self.size, awaiting.map(|(weighted, _)| weighted.reports).sum())
     }
 
-    /// Returns whether these reports can be merged (MERGE-2) in every case in which the reports in `all` can.
-    /// This is checked for the window as a whole and for each indicator.
+    /// Returns whether this subset of a window's reports is large enough to merge wherever the full set `all`
+    /// is (MERGE-2). This is checked for the window as a whole and for each indicator.
     pub fn is_as_conclusive_as<'i>(
         &self,
         all: &Self,
@@ -226,7 +229,8 @@ impl<'a> CountedReports<'a> {
         has_enough_reports(self.size, counted.map(|weighted| weighted.reports).sum())
     }
 
-    /// Returns the groups of reports that are outlying for any of these indicators (MERGE-13).
+    /// Returns the groups of identical reports that disagree significantly with the merged value of any of
+    /// these indicators (MERGE-13).
     pub fn outliers<'i>(&self, indicators: impl Iterator<Item = &'i Indicator>) -> Vec<ReportGroup<'a>> {
         let mut outlying = BTreeSet::new();
         for indicator in indicators {
@@ -250,8 +254,8 @@ impl<'a> CountedReports<'a> {
         outlying.into_iter().map(|index| self.distinct[index]).collect()
     }
 
-    /// Returns whether a report may deviate only because its replica receives different telemetry than the
-    /// others. Such a report is not an outlier (MERGE-16).
+    /// Returns whether a report's deviation from the merged value could be caused by its replica receiving
+    /// different telemetry than the other replicas. Such a report is not treated as an outlier (MERGE-16).
     fn is_explained_by_uneven_telemetry(
         &self,
         weighted: &ReportGroup<'_>,
@@ -354,8 +358,8 @@ impl<'a> CountedReports<'a> {
         !has_enough_reports(self.size, self.counted)
     }
 
-    /// Merges the values of the counted reports that have samples. `silent` is the number of counted reports
-    /// without samples.
+    /// Merges one value per report into a median and an interval. `values` comes from the reports that have
+    /// samples, and `silent` is the number of usable reports without samples.
     fn merge(&self, values: &mut [Interval], silent: usize) -> MergeOutcome {
         let (faults, counted) = (self.size.faults(), values.len() + silent);
         if !has_enough_reports(self.size, counted) {
@@ -389,8 +393,9 @@ pub const fn has_enough_reports(size: CommitteeSize, counted: usize) -> bool {
     counted >= size.honest_majority()
 }
 
-/// Returns whether a value is outside the merged interval by more than the tolerance of MERGE-13. Without a
-/// tolerance, small differences from missed samples would always turn two of four replicas into outliers.
+/// Returns whether `value` is outside the interval `merged` by more than a tenth of that interval's magnitude
+/// (MERGE-13). Without this tolerance, small differences from missed samples would always turn two of four
+/// replicas into outliers.
 fn is_far_from(merged: Interval, value: Interval) -> bool {
     let (low, high) =
         if merged.is_open() { (merged.median, merged.median) } else { (merged.low, merged.high) };

@@ -17,8 +17,8 @@ use quorate_documents::{
 };
 use quorate_types::{Quantity, SourceId};
 
-/// The number of candidate series from which an indicator's value is cached. Caching helps because all
-/// instances of a policy may read the same sum over all targets.
+/// The minimum number of series that an indicator must scan for its value to be cached. Caching helps because
+/// all policies generated from one template may read the same sum over all targets.
 const CACHE_THRESHOLD_SERIES: usize = 16;
 
 /// The series of one report that are still active but did not export in this window.
@@ -60,12 +60,14 @@ impl<'a> AwaitedSeries<'a> {
 /// Selects which counter increases a value includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum IncreaseMode {
-    /// The increases exported in the window, so that a sum over windows counts each once.
+    /// Only the counter increases that were exported in the window itself, so that a sum over several windows
+    /// counts each increase once.
     InWindow,
-    /// Like `InWindow`, but the value is only a bound while some series may not have been received yet. A
-    /// rate computed before every worker has exported would be too low.
+    /// Like `InWindow`, but the value is marked as a lower bound while some series may not have been received
+    /// yet. A rate that is computed before every process has exported its counter would be too low.
     Rate,
-    /// The increase in each counter's newest export, so that one value covers all workers.
+    /// The increase in each counter's most recent export, even if that was in an earlier window. The value
+    /// then covers all processes, although they export at different times.
     Newest,
 }
 
@@ -113,7 +115,8 @@ impl<'a> IndexedReport<'a> {
         self.awaited.series.entries(selector).map(|(key, _)| key)
     }
 
-    /// Returns whether the lack of a value proves that there were no samples (MERGE-11).
+    /// Returns whether this report is complete enough that having no value for `selector` proves that no
+    /// samples were sent (MERGE-11).
     pub(super) fn proves_silence(&self, selector: &Selector) -> bool {
         self.is_complete(selector.source.as_ref()) && !self.has_partial_series(selector)
     }
@@ -152,8 +155,9 @@ impl<'a> IndexedReport<'a> {
     }
 }
 
-/// Combines the sampled series with the awaited ones, which did not export in this window (MERGE-17). An
-/// awaited value may be out of date, so the returned range covers the results with and without such values.
+/// Combines the series that exported in this window with the last values of active series that did not
+/// (MERGE-17). Those last values may be out of date, so the returned range covers the results both with and
+/// without them.
 fn combine_with_awaited<'a>(
     rules: Rules,
     indicator: &Indicator,

@@ -5,13 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_types::{TargetId, UnixMillis};
 
-/// The number of plans that outside changes may undo before the target receives no more plans.
+/// The number of a target's plans that may be undone by hand or by another tool before the target receives no
+/// more plans.
 pub const MAX_RESETS: u32 = 3;
 
-/// The conditions that block planning, other than limits and stops.
+/// The conditions that block planning, such as manual changes, backoffs and halted policy templates. Target
+/// limits and operators' stops are not included.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Restraints {
-    /// The restraints of each target that has any.
+    /// The conditions that block planning, such as a manual change or a backoff, for each target that has
+    /// any.
     pub targets: BTreeMap<TargetId, TargetRestraints>,
     /// The halted policy templates, by name (FOLD-S9).
     pub halts: BTreeMap<String, TemplateHalt>,
@@ -36,7 +39,8 @@ pub struct TargetRestraints {
 }
 
 impl TargetRestraints {
-    /// Returns whether something else keeps resetting the target.
+    /// Returns whether so many of the target's plans were undone by hand or by another tool that it receives
+    /// no more plans.
     #[must_use]
     pub const fn is_contested(&self) -> bool {
         self.resets >= MAX_RESETS

@@ -77,7 +77,8 @@ impl<'a, V> SeriesLookup<'a, V> {
 pub struct SeriesSelection {
     /// The selectors, sorted and deduplicated.
     selectors: Vec<Selector>,
-    /// The index of the selectors. Each is stored under its least common term.
+    /// An inverted index of the selectors. Each selector is stored under the least common of its terms, which
+    /// are hashes of its metric name, source and attributes.
     index: TermIndex,
     digest: Digest,
 }
@@ -145,8 +146,8 @@ impl SeriesSelection {
         self.selectors.binary_search_by(order).is_ok()
     }
 
-    /// Returns whether reports include this series, like [`Self::has`], but ignores each selector for whose
-    /// index `counts` returns `false`.
+    /// Returns whether reports include this series, like [`Self::has`], but considers only some selectors.
+    /// `counts` receives a selector's index and returns whether to consider it.
     fn includes_filtered(&self, key: &SeriesKey, counts: impl Fn(usize) -> bool) -> bool {
         is_heartbeat(key) || self.matches_filtered(key, counts)
     }
@@ -184,9 +185,9 @@ impl EarlierSelection<'_> {
     }
 }
 
-/// Returns whether the series is an engine's heartbeat. Heartbeats are always reported, so that the knowledge
-/// base shows whether the engine was running. Series with attributes are excluded, because there may be
-/// thousands of them.
+/// Returns whether the series is a workflow engine's heartbeat metric. Such series are always included in
+/// reports, so that the stored history shows whether the engine was running. Series with attributes are
+/// excluded, because there may be thousands of them.
 #[must_use]
 pub fn is_heartbeat(key: &SeriesKey) -> bool {
     key.attributes.is_empty() && key.name.ends_with("heartbeat")
@@ -210,7 +211,8 @@ impl TermIndex {
     }
 }
 
-/// Returns the terms of a series. They include every term of any selector that matches the series.
+/// Returns the keys under which a series is indexed: hashes of its metric name, source and attributes. They
+/// include every index key of any selector that matches the series.
 fn series_terms(key: &SeriesKey) -> impl Iterator<Item = u64> {
     terms(&key.name, Some(&key.source), key.attributes.iter().chain(&key.resource))
 }

@@ -21,8 +21,8 @@ use quorate_types::{CycleNumber, Digest, Epoch, ReplicaIndex, TargetId, UnixMill
 )]
 #[strum(serialize_all = "snake_case")]
 pub enum Finality {
-    /// Reports from all replicas were logged, or reports from a quorum were logged and the settle time
-    /// passed.
+    /// The window closed with enough reports: either from all replicas, or from a quorum after a short wait
+    /// for the rest.
     Confirmed,
     /// The deadline passed without a quorum of reports.
     Unconfirmed,
@@ -36,7 +36,7 @@ impl Finality {
     }
 }
 
-/// An indicator's value in a confirmed window that had samples.
+/// The value of a policy's indicator (its metric query) in a window that had samples and a quorum of reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct IndicatorObservation {
     /// The window in which the value was observed.
@@ -45,7 +45,7 @@ pub struct IndicatorObservation {
     pub value: Interval,
 }
 
-/// A summary of a recently logged plan, kept to enforce limits.
+/// A summary of a recently logged plan, kept to enforce cooldowns and hourly limits on plans.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct RecentPlan {
     /// The agreed time at which the plan was logged.
@@ -90,7 +90,8 @@ pub struct Contradiction {
     pub receipt: Digest,
     /// The state that the metrics show, computed as the sum of the target's series.
     pub seen: Interval,
-    /// The agreed time at which the mismatch started.
+    /// The agreed time since which the target's metrics have disagreed with the state that its agent
+    /// reported.
     pub since: UnixMillis,
 }
 
@@ -158,10 +159,11 @@ pub struct TargetState {
     /// The target's newest logged plan, if it is applied and its effect on the symptom has not been evaluated
     /// yet.
     pub judging: Option<PendingEvaluation>,
-    /// The verification deadline of the newest logged plan, while the target counts as changing (rule
-    /// FOLD-P6).
+    /// The deadline for evaluating the newest logged plan. It is set only while that plan counts towards the
+    /// limit on the number of targets that may change at the same time (rule FOLD-P6).
     pub changing_until: Option<UnixMillis>,
-    /// The target's newest logged plan, if it made things worse and has not been dealt with yet.
+    /// The target's newest logged plan, if it made things worse. It is cleared when another plan is logged or
+    /// an operator resumes the target.
     pub failed: Option<FailedPlan>,
     /// The outcomes of each policy's plans, keyed by policy name.
     pub records: BTreeMap<String, TrackRecord>,
@@ -189,7 +191,8 @@ pub struct Snapshot<'a> {
     /// The replicas whose reports were logged before the window closed, and the sources from which each may
     /// have missed samples (MERGE-1 and MERGE-9).
     pub reporters: Vec<(ReplicaIndex, MissedSamples)>,
-    /// One reading for each indicator in the genesis, in order. The policies' indicators come first.
+    /// One reading for each metric query (indicator) in the genesis. Each policy's main query comes first, in
+    /// policy order, followed by the policies' additional queries.
     pub readings: Vec<IndicatorReading>,
     /// The state of each target.
     pub targets: BTreeMap<TargetId, TargetState>,
@@ -199,8 +202,8 @@ pub struct Snapshot<'a> {
     pub awaiting: BTreeMap<TargetId, UnixMillis>,
     /// The current parameters, target limits and policies.
     pub genesis: &'a Genesis,
-    /// The conditions caused by people and agents that block planning. Before rules 3 this is empty and is
-    /// not encoded.
+    /// The conditions that block planning, such as manual changes and backoffs. Before rules 3 this is empty
+    /// and is not encoded.
     pub restraints: Restraints,
 }
 

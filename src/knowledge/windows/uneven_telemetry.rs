@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_documents::observation::{SeriesKey, WindowSummary};
 use quorate_types::{CommitteeSize, ReplicaIndex, SourceId};
 
-/// The maximum number of sources listed per replica and kind of difference. A faulty replica can invent
-/// thousands.
+/// The maximum number of sources that are listed for one replica as missing, or as extra, compared with the
+/// other replicas' telemetry. A faulty replica can invent thousands of sources.
 const MAX_SOURCES: usize = 16;
 
 /// How one replica's telemetry from a source differs from that of the other replicas.
@@ -31,7 +31,8 @@ pub struct UnevenTelemetry {
     pub source: SourceId,
 }
 
-/// Compares the reports of one window. It considers only the series for which `is_read` returns `true`.
+/// Compares the reports of one window, and returns the replicas that received less or more telemetry than the
+/// others. It considers only the series for which `is_read` returns `true`.
 pub(crate) fn compare(
     reports: &[(ReplicaIndex, &WindowSummary)],
     is_read: impl Fn(&SeriesKey) -> bool,

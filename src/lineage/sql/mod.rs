@@ -54,15 +54,15 @@ pub(crate) enum Write {
 /// The reads and writes of one run on one table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) struct TableEffect {
-    /// The rows read before the last write, or all rows read if there is no write. An in-place change such as
-    /// `SET n = n + 1` is not a read.
+    /// The rows of the table that the run read before its last write to it. If the run does not write the
+    /// table, these are all the rows that it read. An in-place change such as `SET n = n + 1` is not a read.
     pub(crate) read: Option<RowSet>,
     pub(crate) write: Option<(Write, RowSet)>,
     /// Whether other runs may see an intermediate state between two writes.
     pub(crate) is_stepwise: bool,
     /// Whether all accesses happen in one transaction that the SQL text starts.
     pub(crate) is_atomic: bool,
-    /// Whether that transaction excludes other writers from its first access onwards.
+    /// Whether the run's transaction locks out other writers from its first access to the table onwards.
     pub(crate) is_locked: bool,
 }
 
@@ -99,9 +99,10 @@ impl SqlEffects {
         Self { is_fully_parsed: true, tables: Vec::new() }
     }
 
-    /// Parses SQL in the named dialect, and falls back to the generic dialect if that is unknown or fails.
-    /// `datasets` determines whether `orders` and `staging.orders` are the same table. Each attempt subtracts
-    /// the SQL's length from `bytes_left`.
+    /// Parses SQL and returns its effects on tables. Uses the generic dialect if the named dialect is unknown
+    /// or cannot parse the SQL. `datasets` lists the run's data sets, and is used to decide whether names
+    /// such as `orders` and `staging.orders` are the same table. Each parse attempt subtracts the SQL's
+    /// length from `bytes_left`.
     pub(crate) fn read(sql: &str, dialect: &str, datasets: &[&str], bytes_left: &mut usize) -> Self {
         if sql.len() > MAX_SQL_BYTES || *bytes_left == 0 {
             return Self::default();
@@ -369,8 +370,8 @@ impl StatementAnalyzer {
         Some(())
     }
 
-    /// Returns the state of the named table, creating it if needed. Only a lock taken at the first access
-    /// protects the table.
+    /// Returns the analysis state of the named table, creating it if needed. `locks` is whether this access
+    /// locks the table. It only has an effect on the table's first access.
     fn table_state_mut(&mut self, name: Vec<NameHash>, locks: bool) -> Option<&mut TableState> {
         let is_unique = !self.ambiguous_names.contains(name.last()?);
         let is_it =

@@ -51,8 +51,8 @@ pub(super) fn normalize_tokens(tokens: Vec<Token>) -> Vec<Token> {
     cleaned
 }
 
-/// Returns the names in a statement's `FROM` clauses, at any depth. Some may not be tables, which is harmless
-/// because only data sets are looked up.
+/// Returns the names in a statement's `FROM` clauses, at any depth. Some of these names may not be tables.
+/// That is harmless, because a name is only used if it matches a known data set.
 pub(super) fn from_clause_names(statement: &[Token]) -> Vec<Vec<NameHash>> {
     use Keyword as K;
     let (mut names, mut is_in_from, mut outer) = (Vec::new(), false, Vec::new());

@@ -30,7 +30,7 @@ enum WorkflowShape {
     Wrapped,
     /// Two dbt models whose events are sent when the command ends.
     Dbt,
-    /// Like `Dbt`, but the command's own START is also sent at the end.
+    /// Like `Dbt`, but the START event of the dbt command itself is also sent only when the command ends.
     DbtAtEnd,
     /// A dbt model whose SQL is reported by two child runs.
     DbtStatements,
@@ -57,8 +57,8 @@ enum DeliveryFault {
 }
 
 impl Workflow {
-    /// Returns the workflow's events, each with the second at which it is sent. One step lasts `scale`
-    /// seconds.
+    /// Returns the workflow's events, each with the second at which it is sent. Each step of the workflow
+    /// lasts `scale` seconds.
     fn events(&self, name: &str, scale: u64) -> Vec<(u64, Value)> {
         let [t0, t1, t2, t3] = [0, 1, 2, 3].map(|step| (self.begin + step * self.length) * scale + 1);
         let ([first, second], [a, b]) = (self.sql, ["a", "b"].map(|run| format!("{name}.{run}")));

@@ -10,7 +10,7 @@ use crate::{
     live::MAX_KEPT, rows::NameHash,
 };
 
-/// An inbox and a tracker, as a replica connects them.
+/// An event buffer and a hazard detector, connected in the same way as in a replica.
 #[derive(Default)]
 pub(super) struct LineagePipeline {
     pub(super) inbox: EventInbox,
@@ -41,7 +41,8 @@ impl LineagePipeline {
         measured
     }
 
-    /// Closes a window, and returns the names of its unknown data sets. `*` means all data sets.
+    /// Closes a window, and returns the names of the data sets on which a hazard may have been missed. `*`
+    /// means all data sets.
     fn close_and_list_unknown(&mut self, second: u64) -> String {
         unknown_dataset_names(&self.close(second)).join(" ").replace("shop.public.", "")
     }

@@ -115,8 +115,8 @@ fn replacements_race_unless_their_rows_are_certainly_disjoint() {
 fn a_hazard_notes_unparsable_sql_and_never_quotes_it() {
     let examined = analyze_events(&overlapping_runs("FROBNICATE 'Ada Private'", ""));
     let notes = [
-        "A has SQL that cannot be parsed, so this race may be harmless",
-        "B reports no SQL, so this race may be harmless",
+        "A has SQL that cannot be parsed, so it is unknown whether this race is harmful",
+        "B reports no SQL, so it is unknown whether this race is harmful",
     ];
     assert_eq!(examined.hazards[0].notes, notes);
     assert!(!format!("{examined:?}").contains("Private"));

@@ -27,8 +27,8 @@ fn send_point(carried: &mut TestRelayedSources, sender: &'static str, second: u6
     carried.record_batch(&batch, &sender, at(second));
 }
 
-/// Returns the confirmed period of each named source, in seconds before now. An empty name represents all
-/// unlisted sources.
+/// Returns, for each named source, the period for which a relay's heartbeat confirms delivery, in seconds
+/// before now. An empty name represents all sources that the heartbeat does not list.
 fn confirmed<const N: usize>(
     delivery: &mut TestDeliveryTracker,
     carried: &mut TestRelayedSources,

@@ -13,10 +13,11 @@ use quorate_types::{SourceId, UnixMillis};
 /// The sources that a loss of samples applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AffectedSources {
-    /// Any source, because the body was not read and its token lists no sources.
+    /// Any source may be affected, because the request body was not read and the client's token does not
+    /// restrict its sources.
     AnySource,
-    /// The sources without a reserved quota. This sorts before `Source`, so that a source that is about to
-    /// get a reserved quota inherits the loss.
+    /// All sources without a reserved quota. This variant sorts before `Source`, so that its losses are
+    /// processed first and also apply to a source that is about to get a reserved quota.
     UnreservedSources,
     /// One source that has a reserved quota.
     Source(SourceId),
@@ -54,8 +55,9 @@ impl DroppedSamples {
         self.with_state(|known| known.add(whose, (from, to)));
     }
 
-    /// Records the time range of a dropped batch for each of its sources. A source listed in the token is
-    /// always tracked separately, even before [`Self::track_separately`] is called for it.
+    /// Records the time range of a dropped batch as a data loss for each source in the batch. A source that
+    /// the client's token lists always gets its own entry, even before [`Self::track_separately`] is called
+    /// for it.
     pub(crate) fn add_batch(&self, batch: &Batch, client: Option<&AllowedSources>, now: UnixMillis) {
         let mut spans: BTreeMap<&str, LossRange> = BTreeMap::new();
         for point in batch.points() {

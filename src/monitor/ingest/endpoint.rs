@@ -63,8 +63,8 @@ pub const MAX_BODIES_BYTES: usize = 16 * MAX_BODY_BYTES;
 /// request is reported as accepted, and later rejections appear only in the metrics and the log.
 pub const INGEST_RESULT_TIMEOUT: Duration = Duration::from_millis(5);
 
-/// The assumed maximum age of the samples in a request that is rejected unread: one export interval of a fast
-/// engine.
+/// The assumed maximum age of the samples in a request that is rejected without being read. It is one export
+/// interval of a client that exports frequently.
 const UNREAD_SAMPLE_AGE: Millis = Millis::from_secs(10);
 
 /// The number of requests that the ingest endpoint has handled, by outcome.
@@ -158,8 +158,8 @@ fn build_router(endpoint: IngestEndpoint) -> Router {
         .with_state(endpoint)
 }
 
-/// Handles a relay's heartbeat. It does not wait for the monitor, because all requests acknowledged earlier
-/// are already queued.
+/// Handles a relay's heartbeat, which confirms what the relay has delivered. It does not wait for the monitor
+/// task, because all requests that were acknowledged earlier are already in that task's queue.
 async fn handle_heartbeat(State(endpoint): State<IngestEndpoint>, by: Extensions, body: Body) -> Response {
     let refused = |status, why: &str| refusal(Some(BodyFormat::Samples), status, why);
     let (body, _capacity) = match reading::read(body, Some(&endpoint.body_memory.quota_for(by.get()))).await {
@@ -192,8 +192,8 @@ async fn handle_heartbeat(State(endpoint): State<IngestEndpoint>, by: Extensions
     }
 }
 
-/// Handles a request to stop waiting for a relay. It needs the same permission as sending that relay's
-/// heartbeats.
+/// Handles a request to forget a relay, so that the replica stops waiting for that relay's delivery
+/// confirmations. It needs the same permission as sending that relay's heartbeats.
 async fn handle_forget_relay(
     State(endpoint): State<IngestEndpoint>,
     by: Extensions,
@@ -219,7 +219,7 @@ async fn handle_forget_relay(
     let permitted = by.get().map(|AllowedSources(sources)| &**sources);
     let sources = endpoint.monitor.origins.with(|origins| origins.forget_relay(&relay, permitted));
     if !sources.is_empty() {
-        tracing::info!(target: LOG_TARGET, ?relay, sources = sources.len(), "no longer waiting for a relay, on request");
+        tracing::info!(target: LOG_TARGET, ?relay, sources = sources.len(), "forgot a relay as requested; this replica no longer waits for its telemetry");
     }
     Json(ForgetRelayResponse { sources }).into_response()
 }
@@ -371,7 +371,8 @@ impl IngestEndpoint {
         tenant: Option<&AllowedSources>,
     ) -> IngestResponse {
         if !self.monitor.rules().accepts_lineage() {
-            let why = "lineage needs rules 2, and this cluster has rules 1: see docs/upgrade.md".to_owned();
+            let why = "ingesting OpenLineage events needs rules 2, and this cluster has rules 1: see \
+                 docs/upgrade.md".to_owned();
             return IngestResponse::Refused {
                 form: Some(BodyFormat::Lineage),
                 status: StatusCode::UNPROCESSABLE_ENTITY,
@@ -392,8 +393,8 @@ impl IngestEndpoint {
         IngestResponse::Events(outcome)
     }
 
-    /// Rejects a request because of overload, and marks the sources that it may contain as incomplete. Other
-    /// replicas may have received it.
+    /// Rejects a request because of overload. The sources that the request may contain are marked as having
+    /// incomplete data on this replica, because other replicas may have accepted the same request.
     fn reject_overloaded(
         &self,
         form: BodyFormat,

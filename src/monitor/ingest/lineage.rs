@@ -39,7 +39,7 @@ const LOG_TARGET: &str = "quorate::monitor::lineage";
 /// The prefix of a saved state. It is followed by a digest of the remaining bytes.
 const MAGIC: &[u8] = b"quorate lineage 1\n";
 
-/// Returns the source of all hazard series.
+/// Returns the source ID under which all gauges about lineage hazards are reported.
 #[must_use]
 #[expect(clippy::missing_panics_doc, reason = "the name is a valid constant")]
 pub fn source() -> SourceId {
@@ -90,7 +90,8 @@ pub fn may_hold_events(protocol: IngestProtocol, client: Option<&AllowedSources>
     protocol == IngestProtocol::Lineage && client.is_none_or(|AllowedSources(own)| own.contains(&source()))
 }
 
-/// Appends to an unreadable request's error message that hazards are now unknown for all data sets.
+/// Extends `why`, the error message for an unreadable request, with a warning that hazards may have been
+/// missed on any data set.
 pub fn explain_unreadable(why: &mut String) {
     let mut losses = LossSummary::default();
     losses.add(&LineageEvent::gap());
@@ -108,7 +109,7 @@ pub struct EventsOutcome {
     pub ingested: IngestOutcome,
     /// The error to return if the request consists of a single invalid event.
     pub invalid: Option<DecodeError>,
-    /// The data sets whose hazards are unknown because events in this request were lost.
+    /// The data sets on which hazards may have been missed, because events in this request were lost.
     pub losses: LossSummary,
 }
 
@@ -133,7 +134,8 @@ pub struct Lineage {
 #[derive(Debug, Default, BorshSerialize, BorshDeserialize)]
 struct Arrivals {
     inbox: EventInbox,
-    /// The last time that events could not be received. This counts as a loss unless a relay redelivers them.
+    /// The last time at which the replica could not receive lineage events. Those events count as lost,
+    /// unless a relay delivers them later.
     last_unavailable_at: Option<UnixMillis>,
 }
 
@@ -216,8 +218,8 @@ impl Lineage {
         lock(&self.arrivals).inbox.sync_with_tracker(tracker);
     }
 
-    /// Moves a batch's events to the inbox, and counts rejected events in the batch. Returns `None` if the
-    /// inbox is full.
+    /// Moves a batch's lineage events to the buffer of pending events, and counts the rejected ones in the
+    /// batch. Returns `None` if the buffer is full.
     pub(crate) fn accept_events(
         &self,
         batch: &mut Batch,
@@ -324,7 +326,8 @@ impl Lineage {
 }
 
 impl Analysis {
-    /// Reports lost events to the tracker. Returns whether more events may still be in flight.
+    /// Notifies the hazard tracker of periods in which lineage events were lost. Returns whether more events
+    /// for the closing window may still be in flight.
     fn note_losses(
         &mut self,
         turned_away_at: &mut Option<UnixMillis>,
@@ -358,7 +361,8 @@ impl Analysis {
             let example = Vec::from_iter(first.iter().map(|(key, value)| format!("{key}={value}"))).join(" ");
             tracing::warn!(
                 target: LOG_TARGET,
-                example, unknown = unknown.len(), "races on some data sets may have been missed; their hazard series are lower bounds"
+                example, unknown = unknown.len(), "races on some data sets may have been missed; the hazard metrics of those data sets \
+                     may be too low"
             );
         }
         self.unknown = unknown;
@@ -371,10 +375,10 @@ impl Analysis {
         match (self.was_partial, is_partial) {
             (false, true) => tracing::warn!(
                 target: LOG_TARGET,
-                "lineage events may be missing; this replica reports only confirmed races until all \
-                 open runs end or send another event"
+                "lineage events may be missing; this replica reports only confirmed races until every \
+                     workflow run in progress has ended or sent another event"
             ),
-            (true, false) => tracing::info!(target: LOG_TARGET, "lineage is complete again"),
+            (true, false) => tracing::info!(target: LOG_TARGET, "lineage events are no longer missing; this replica reports all races again"),
             (false, false) | (true, true) => {}
         }
         (self.flaws, self.was_partial) = (flaws, is_partial);

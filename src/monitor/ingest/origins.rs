@@ -29,12 +29,14 @@ const MIN_SAVE_INTERVAL: Duration = Duration::from_millis(100);
 /// The delay before a failed write is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// A handle to one [`Origins`]. Clones share it.
+/// A handle to the replica's [`Origins`], the record of which clients and relays send each source. Clones
+/// share it.
 #[derive(Clone, Debug, Default)]
 pub struct SharedOrigins(Arc<(Mutex<Origins>, Notify)>);
 
 impl SharedOrigins {
-    /// Loads the origins saved in `directory`, or starts empty if there are none.
+    /// Loads the record of which clients and relays send each source from `directory`, or starts with an
+    /// empty record if none was saved.
     #[must_use]
     pub fn load(directory: &Path) -> Self {
         let path = directory.join(FILE);
@@ -46,15 +48,15 @@ impl SharedOrigins {
             }
             tracing::warn!(
                 target: LOG_TARGET,
-                path = %path.display(), %error, "cannot read the saved list of relays and clients that send each source; it will be \
-                     rebuilt from incoming requests"
+                path = %path.display(), %error, "cannot read the saved list of relays and clients that send telemetry for each source; \
+                     it will be rebuilt from incoming requests"
             );
             Origins::after_corruption()
         });
         Self(Arc::new((Mutex::new(origins), Notify::new())))
     }
 
-    /// Calls `access` with the origins locked, and schedules a save if they changed.
+    /// Calls `access` with the shared [`Origins`] locked, and schedules a save if `access` changed it.
     pub fn with<T>(&self, access: impl FnOnce(&mut Origins) -> T) -> T {
         // Every change leaves the origins valid, so a poisoned lock is safe to use.
         let mut origins = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -66,7 +68,7 @@ impl SharedOrigins {
         result
     }
 
-    /// Writes each change to the directory, until the future is dropped.
+    /// Saves the shared [`Origins`] to `directory` whenever it changes, until the future is dropped.
     pub async fn keep_saved(self, directory: PathBuf) {
         let (path, mut has_failed) = (directory.join(FILE), false);
         loop {
@@ -79,7 +81,8 @@ impl SharedOrigins {
             if let (Some(error), false) = (&error, has_failed) {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    path = %path.display(), %error, "cannot save which relays and clients send each source; a restart would forget them"
+                    path = %path.display(), %error, "cannot save which relays and clients send telemetry for each source; a restart \
+                         would forget them"
                 );
             }
             has_failed = error.is_some();
@@ -111,14 +114,15 @@ pub fn client_of(headers: &HeaderMap, extensions: &Extensions) -> RequestOrigin 
     }
 }
 
-/// Identifies the client of a request by its token or address, even if it is a relay.
+/// Identifies the immediate sender of a request by its token or address. A relay is identified in the same
+/// way as any other client.
 #[must_use]
 pub fn direct_client(extensions: &Extensions) -> RequestOrigin {
     RequestOrigin::Direct(extensions.get().map(|ClientName(name)| name.to_string()).unwrap_or_default())
 }
 
-/// A guard that records a loss when dropped, unless it was disarmed. A request handler is dropped when its
-/// client stalls or disconnects.
+/// A guard that records a request's samples as lost when it is dropped, unless it was disarmed. This covers a
+/// request handler that is dropped because its client stalls or disconnects.
 #[derive(Debug)]
 pub struct LossGuard<F: FnOnce()>(Option<F>);
 

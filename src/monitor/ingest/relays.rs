@@ -12,13 +12,14 @@ use quorate_types::SourceId;
 /// The path on which a replica receives relay heartbeats.
 pub const HEARTBEATS_PATH: &str = "/v1/heartbeats";
 
-/// The path on which an operator asks a replica to stop waiting for a relay.
+/// The HTTP path on which an operator asks a replica to stop waiting for a relay's delivery confirmations.
 pub const FORGET_PATH: &str = "/v1/relays/forget";
 
 /// The header that identifies the relay in the requests that it forwards.
 pub const RELAY_HEADER: &str = "quorate-relay";
 
-/// A request to stop waiting for a relay.
+/// A request that a replica stop waiting for a relay's delivery confirmations, for example because the relay
+/// was removed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ForgetRelay {
@@ -30,6 +31,6 @@ pub struct ForgetRelay {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ForgetRelayResponse {
-    /// The sources that no longer wait for the relay.
+    /// The sources for which the replica no longer waits for this relay to confirm delivery.
     pub sources: Vec<SourceId>,
 }

@@ -49,8 +49,8 @@ use quorate_monitor::{Batch, MetricKind, RefusalReason, Temporality};
 /// The metric name suffixes that indicate a counter.
 const COUNTER_SUFFIXES: [&str; 4] = ["_total", "_count", "_sum", "_bucket"];
 
-/// The label in which Prometheus 3 can send a series' type. It remains an attribute, so that a series has one
-/// identity under all rules.
+/// The label in which Prometheus 3 can send a series' metric type. The label is also kept as an attribute, so
+/// that the series has the same key under every rules version.
 const TYPE_LABEL: &str = "__type__";
 
 /// The bits of Prometheus' staleness marker, a NaN that marks the end of a series.

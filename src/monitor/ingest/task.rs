@@ -42,7 +42,8 @@ pub const MAX_QUEUED_BATCHES: usize = 1_024;
 /// The maximum memory, in bytes, of one tenant's queued batches.
 pub const MAX_QUEUED_BYTES: usize = 64 * 1024 * 1024;
 
-/// The queue capacity reserved for close requests. It exceeds the number of open windows.
+/// The number of queue slots reserved for requests to close a window. It exceeds the maximum number of open
+/// windows.
 const MAX_QUEUED_CLOSINGS: usize = 64;
 
 /// The minimum interval between repeated log warnings about rejected or dropped telemetry.
@@ -158,10 +159,10 @@ impl MonitorCounters {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IngestError {
     /// The queue is full. The batch's windows are marked as partial.
-    #[error("the monitor is overloaded")]
+    #[error("the replica's telemetry monitor is overloaded")]
     Overloaded,
     /// The monitor task has stopped.
-    #[error("the monitor has stopped")]
+    #[error("the replica's telemetry monitor has stopped")]
     Ended,
 }
 
@@ -172,7 +173,7 @@ pub enum CloseError {
     #[error(transparent)]
     AlreadyClosed(#[from] AlreadyClosed),
     /// The monitor task has stopped.
-    #[error("the monitor has stopped")]
+    #[error("the replica's telemetry monitor has stopped")]
     Ended,
 }
 
@@ -302,7 +303,8 @@ pub(crate) struct MonitorTask {
     lineage: Lineage,
     named_sources: watch::Receiver<BTreeSet<SourceId>>,
     selection: watch::Receiver<Option<Arc<SeriesSelection>>>,
-    /// The log rate limits for each source. The key `None` covers all sources that have no series.
+    /// The log rate limits for each source. The key `None` covers all sources that are not tracked
+    /// individually because they have no series.
     log_state: BTreeMap<Option<SourceId>, SourceLogState>,
 }
 
@@ -472,7 +474,8 @@ impl SourceLogState {
                 source,
                 cause = incomplete.cause.description_and_remedy(),
                 relay = incomplete.relay,
-                "samples may be missing, so no policy treats the source as silent"
+                "samples from this source may have been lost, so policies do not treat missing data as \
+                     a sign that the source has stopped sending"
             );
         }
         let left_out = counts.left_out;
@@ -481,8 +484,8 @@ impl SourceLogState {
                 target: LOG_TARGET,
                 source,
                 left_out,
-                "series were left out of a report because it is full or a metric name has two types; \
-                 policies cannot see them"
+                "series were left out of a report because the report is full or a metric name has two \
+                     types; policies cannot see them"
             );
         }
     }
@@ -619,7 +622,8 @@ impl MonitorHandle {
         });
     }
 
-    /// Records that a request's points were lost without being read, and may be as old as `from`.
+    /// Records that a request was lost before its points were decoded. Those points may have timestamps as
+    /// old as `from`.
     pub(crate) fn note_unread(
         &self,
         client: &RequestOrigin,

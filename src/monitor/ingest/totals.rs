@@ -17,8 +17,8 @@ use quorate_monitor::{
 };
 use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
-/// How long before a recording's first sample a cumulative stream may have started for its first value to
-/// count in full. A process that started this recently is assumed to have been started for the recording.
+/// How long before a recording's first sample a counter may have started and still be counted from zero. A
+/// process that started this recently is assumed to have been started for the recording.
 pub const MAX_START_LEAD_TIME: Millis = Millis::from_secs(60);
 
 /// The totals of all requests in a recording.
@@ -26,8 +26,8 @@ pub const MAX_START_LEAD_TIME: Millis = Millis::from_secs(60);
 pub struct RecordingTotals {
     /// The summary of each series and kind over the whole recording.
     pub series: BTreeMap<(SeriesKey, MetricKind), SeriesSummary>,
-    /// The increase of each non-monotonic sum, computed as if it were a counter. Normal ingest reports these
-    /// sums as levels.
+    /// The increase of each non-monotonic sum, computed as if it were a counter. Normal ingestion treats
+    /// these sums as gauges.
     pub rises: BTreeMap<SeriesKey, Quantity>,
     /// The number of accepted points.
     pub accepted: u64,

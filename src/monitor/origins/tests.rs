@@ -23,12 +23,13 @@ fn receive(origins: &mut Origins, second: u64, heartbeat: &Heartbeat) {
     origins.record_heartbeat(heartbeat, None, |_| false, at(second));
 }
 
-/// Returns the unconfirmed sources of the 10 s window that ends at second `close`.
+/// Returns the sources for which a relay has not confirmed delivery in the 10 s window that ends at second
+/// `close`.
 fn unconfirmed_source_names(origins: &mut Origins, close: u64) -> Vec<String> {
     origins.unconfirmed_sources(at(close - 10), at(close)).keys().map(ToString::to_string).collect()
 }
 
-/// Simulates a relay that forwards `airflow` and confirms all of it every 10 s.
+/// Simulates a relay that forwards the source `airflow` and confirms complete delivery every 10 s.
 fn run_relay(origins: &mut Origins, relay: &str, seconds: std::ops::Range<u64>) {
     for second in seconds.clone().step_by(10) {
         receive(origins, second, &heartbeat(relay, &["airflow"], (second - seconds.start) * 1_000, 0));

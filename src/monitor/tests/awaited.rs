@@ -21,8 +21,8 @@ fn monitor(rules: Rules, series_limit: usize) -> Monitor {
     monitor
 }
 
-/// Sends each worker's samples at the given seconds, and describes the awaited series in each window's
-/// report.
+/// Sends each worker's samples at the given seconds. Returns, for each window, a description of the series
+/// that its report lists as active but without a sample in that window.
 fn run(
     monitor: &mut Monitor,
     workers: &[&[u64]],
@@ -142,7 +142,7 @@ fn a_source_that_fills_the_report_does_not_displace_awaited_series_of_another() 
 }
 
 /// Sends a gauge sample at `second` for each `(source, metric)`, closes its window, and returns the keys of
-/// the awaited series.
+/// the series that the report lists as waiting for their next export.
 fn awaited_keys(monitor: &mut Monitor, second: u64, posted: &[(&str, &str)]) -> Vec<String> {
     let mut batch = Batch::default();
     for (source, name) in posted {

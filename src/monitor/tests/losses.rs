@@ -224,7 +224,7 @@ fn the_catalog_explains_why_an_indicator_has_no_value() {
     };
     let unusable = |text: &str| MissingValueDiagnosis::Unusable(text.to_owned());
     assert_eq!(explain("airflow", "none"), MissingValueDiagnosis::Nothing);
-    assert_eq!(explain("airflow", "count"), unusable("count arrives as a counter, which has no `last`"));
+    assert_eq!(explain("airflow", "count"), unusable("count arrives as a counter, which has no `last` statistic"));
     assert_eq!(
         explain("airflow", "old"),
         unusable("old arrives, but its points are refused as `late`; check the sender's clock")
@@ -261,6 +261,6 @@ fn a_threshold_inside_a_bucket_is_reported_with_the_nearest_bounds() {
     assert!(check(Rules::Three, 5_000, 700).contains("`until = 700`: the nearest bounds are 500 and 1000"));
     assert!(check(Rules::Three, 30_000, 1_000).contains("the last bound is 5000"));
     assert!(
-        check(Rules::Two, 5_000, 1_000).contains("rules 2 read every value in that bucket as just above")
+        check(Rules::Two, 5_000, 1_000).contains("under rules 2, every value in a bucket counts as just above")
     );
 }

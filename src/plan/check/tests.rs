@@ -218,8 +218,8 @@ fn plans_for_numbers_choices_and_notices_are_checked_against_their_own_bounds() 
     }
 }
 
-/// Each row has the jitter in 1024ths, the earlier plans with their age in seconds, the policy that made
-/// them, and the expected result.
+/// Each test case has the cooldown jitter in 1024ths, the earlier plans with their ages in seconds, the
+/// policy that made them, and the expected result.
 #[test]
 fn a_plan_within_the_jitter_of_a_cooldown_is_refused() {
     let rows: [(u8, EarlierSlotChanges, &str, PlanCheckResult); 5] = [
@@ -326,8 +326,8 @@ fn a_plan_that_the_snapshot_does_not_allow_is_refused() {
     assert_eq!(check(&good_plan(), &snapshot), Ok(()), "an hour has passed");
 }
 
-/// Starts from a high-risk plan that its witness policy's finding supports and that leaves time for
-/// approvals. Each row breaks one condition.
+/// Starts from a valid high-risk plan: a second policy confirms its symptom, and it leaves time for
+/// approvals. Each test case breaks one of the requirements.
 #[test]
 fn a_plan_above_low_risk_needs_its_witness_and_its_approvals() {
     type CaseMutation = fn(&mut Genesis, &mut Plan, &mut Vec<Finding>);

@@ -222,8 +222,9 @@ fn a_policy_without_an_action_produces_only_a_finding() {
     assert_eq!(decisions(planned), [PolicyDecision::Found]);
 }
 
-/// Starts from a cycle in which a high-risk policy has a finding and its witness reads another owner's
-/// source. Each row has a change to the genesis, the witness's finding, and the expected decision.
+/// Starts from a cycle in which a high-risk policy has a finding, and its witness (a second policy that must
+/// confirm the symptom) reads another owner's source. Each test case has a change to the genesis, the
+/// witness's finding, and the expected decision.
 #[test]
 fn above_low_risk_a_policy_needs_findings_from_sources_of_two_owners() {
     let fires = || fired_decision(slots(3), slots(6), None);

@@ -34,14 +34,16 @@ pub(super) struct ClientBacklog {
     from: u64,
     bodies: u64,
     bytes: u64,
-    /// The sequence numbers of bodies that a sender requeued, or that were copied to the end of a full queue.
-    /// They are handed out before the client's other pending bodies.
+    /// The sequence numbers of request bodies that are handed to the sender before the client's other pending
+    /// bodies. These bodies were either requeued by the sender, or copied to the end of a full queue to save
+    /// them from eviction.
     returned: BTreeSet<u64>,
     /// The sequence number of the last requeued body. The sender's next retry uses a different body, in case
     /// this one caused the failure.
     last_requeued: u64,
-    /// The number of the client's bodies that the replica will never receive under their original sequence
-    /// number, because they were lost or copied to the end of the queue.
+    /// The number of the client's request bodies that the replica will never receive under their original
+    /// sequence number. Each was either lost, or copied to the end of the queue under a new number to save it
+    /// from eviction.
     lost: u64,
 }
 
@@ -56,8 +58,8 @@ impl ClientBacklog {
 struct UnsettledBodies {
     bodies: BTreeMap<u64, UnsettledBody>,
     bytes: u64,
-    /// For each body that was copied to the end of the queue, a map from its new sequence number to its
-    /// original one.
+    /// A map from new to original sequence number, for each request body that was copied to the end of the
+    /// queue to save it from eviction.
     rewritten: BTreeMap<u64, u64>,
 }
 
@@ -206,8 +208,9 @@ impl ReplicaBacklog {
         0
     }
 
-    /// Returns whether this replica still needs a body. A body that was copied to the end of the queue
-    /// (`is_again`) is needed only by the replicas that track its new sequence number.
+    /// Returns whether this replica still needs a request body. `is_again` marks a copy that was written to
+    /// the end of the queue to save the body from eviction. Only the replicas that were waiting for the
+    /// original need the copy.
     pub(super) fn needs(&self, client: &QueueClient, sequence: u64, is_again: bool) -> bool {
         let backlog = self.backlogs.get(client);
         let waits = backlog.is_some_and(|backlog| backlog.bodies > 0 && sequence >= backlog.from);
@@ -269,8 +272,8 @@ impl ReplicaBacklog {
         self.backlogs.retain(|client, backlog| !backlog.is_empty() || is_known(client));
     }
 
-    /// Returns the sequence number of the first body without a final delivery outcome, or `end` if every body
-    /// has one.
+    /// Returns the sequence number of the first request body that has not yet been delivered, rejected or
+    /// dropped. Returns `end` if there is no such body.
     pub(super) fn cursor(&self, end: u64) -> u64 {
         let waiting = self.backlogs.values().filter(|backlog| backlog.bodies > 0).map(|backlog| backlog.from);
         waiting.chain(self.unsettled.bodies.keys().next().copied()).min().unwrap_or(end)

@@ -63,7 +63,7 @@ impl ClientSlots {
         client.clone()
     }
 
-    /// Returns whether the client has a dedicated slot.
+    /// Returns whether the client has its own slot in the queue's round-robin schedule.
     pub(super) fn has_slot(&self, client: &QueueClient) -> bool {
         self.last_seen.contains_key(client)
     }

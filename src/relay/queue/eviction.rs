@@ -20,9 +20,9 @@ struct PreservedBody {
 }
 
 impl<D: Disk> RelayQueue<D> {
-    /// Drops segments until the queue has space for `bodies` plus one spare segment. The spare segment
-    /// receives the bodies of small clients, which are copied rather than dropped. If there is no small
-    /// client, `append` frees the space instead.
+    /// Deletes segments until the queue has space for `bodies` plus one spare segment. The spare space
+    /// receives copies of the bodies of clients that use little of the queue, so that those clients lose
+    /// nothing. If there is no such client, `append` frees the space instead.
     pub(super) fn free_space_for(&mut self, bodies: &[QueuedRequest]) -> Result<(), DiskError> {
         let bytes =
             |body: &QueuedRequest| (body.body.len() + 2 * MAX_HEADER_BYTES + 2 * RECORD_HEAD_BYTES) as u64;
@@ -74,7 +74,8 @@ impl<D: Disk> RelayQueue<D> {
         all
     }
 
-    /// Rewrites the bodies of a segment that a replica still needs, except those of the `large` clients.
+    /// Copies a segment's undelivered request bodies to the end of the queue, except for the bodies of the
+    /// `large` clients.
     fn rewrite_needed_bodies(&mut self, number: u64, large: &BTreeSet<QueueClient>) -> Result<(), DiskError> {
         let mut staged = WriteBatch { is_rewrite: true, ..WriteBatch::default() };
         let mut renumbered: Vec<(PreservedBody, BodyLocation)> = Vec::new();

@@ -99,11 +99,12 @@ pub(super) struct ReplicaCursor {
     pub(super) next: u64,
 }
 
-/// The first four bytes of a [`Note`] record's payload. A list of cursors starts with its length, which is
-/// never this large.
+/// The marker in the first four payload bytes that identifies a [`Note`] (a metadata record). The same record
+/// type also holds lists of delivery cursors, but those start with their length, which is never this large.
 const NOTE_MARK: u32 = u32::MAX;
 
-/// A metadata record that supplements cursors and bodies (RELAY-14).
+/// A metadata record in the relay's queue. It holds per-client data that request bodies and delivery cursors
+/// do not store (RELAY-14).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) enum Note {
     /// The client that sent the following bodies in the segment.
@@ -131,7 +132,7 @@ impl Note {
         (mark == NOTE_MARK).then_some(note)
     }
 
-    /// Appends the note to `bytes` as a complete record.
+    /// Appends this metadata to `bytes` as a complete queue record.
     pub(super) fn encode(&self, bytes: &mut Vec<u8>, sequence: u64, at: UnixMillis, salt: &Salt) {
         encode_record(bytes, RecordKind::Cursors, sequence, at, &(NOTE_MARK, self), salt);
     }

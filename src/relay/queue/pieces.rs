@@ -7,7 +7,8 @@
 use super::recovery::DamagedRange;
 use quorate_disk::{Disk, DiskError};
 
-/// The size and alignment of a piece. A disk loses whole sectors, which are at most this large.
+/// The size and alignment of the blocks in which a damaged file is read. A disk loses whole sectors, which
+/// are at most this large.
 pub(super) const PIECE_BYTES: u64 = 4096;
 
 /// The result of reading a file range that may contain unreadable sectors.

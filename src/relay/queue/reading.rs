@@ -178,8 +178,8 @@ impl<D: Disk> RelayQueue<D> {
         Ok(())
     }
 
-    /// Returns whether any segment header is readable. If none is, the disk counts as unavailable and no data
-    /// is skipped.
+    /// Returns whether the header of any segment file is readable. If none is, the whole disk is assumed to
+    /// be temporarily unavailable, so no data is skipped as damaged.
     fn can_read_any_header(&self) -> bool {
         let reads = |segment: &Segment| self.disk.read(&file_name(segment.number), 0, SEGMENT_HEADER_BYTES);
         self.segments.iter().any(|segment| reads(segment).is_ok())

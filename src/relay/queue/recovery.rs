@@ -86,8 +86,8 @@ pub(super) struct RecoveredQueueState {
     pub(super) newest: u64,
     /// The ranges of lost sequence numbers, each with an exclusive end.
     lost: Vec<(u64, u64)>,
-    /// The ranges of sequence numbers that a metadata record lists as missing. Their loss was already
-    /// counted.
+    /// The ranges of sequence numbers whose segments were deleted to free space, according to a metadata
+    /// record. Those request bodies were already counted as dropped.
     missing: Vec<(u64, u64)>,
     /// The queue's salt, if any segment header is readable.
     pub(super) salt: Option<Salt>,
@@ -275,8 +275,8 @@ impl RecoveredQueueState {
         ahead.copied().unwrap_or(cursor).max(cursor)
     }
 
-    /// Advances to `sequence`, and records any skipped bodies as lost. Bodies before the oldest file are not
-    /// lost, because they were already delivered or dropped.
+    /// Advances the expected sequence number to `sequence`, and records any skipped request bodies as lost.
+    /// Bodies before the oldest file do not count as lost, because they were already delivered or dropped.
     fn advance_to(&mut self, sequence: u64) {
         if self.has_sequence && sequence > self.next {
             self.lost.push((self.next, sequence));

@@ -39,8 +39,8 @@ pub(super) struct ClientIndex {
     /// The total size of the client's records in bytes.
     pub(super) bytes: u64,
     entries: Vec<BodyIndexEntry>,
-    /// The bodies that were copied here from an evicted segment (RELAY-13). The replicas that need them track
-    /// their sequence numbers individually.
+    /// The request bodies that were copied here from an evicted segment (RELAY-13). Each replica that still
+    /// needs such a body stores its new sequence number.
     rewritten: Vec<BodyIndexEntry>,
 }
 

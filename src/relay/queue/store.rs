@@ -26,8 +26,8 @@ pub const LEAST_QUEUE_BYTES: u64 = 64 * 1024 * 1024;
 /// the queue's size limit, so that dropping one loses little.
 pub(super) const MAX_SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 
-/// The free disk space required at startup and before writes resume after a failure. It fits about ten bodies
-/// of a busy engine. With less, the next write would fail immediately.
+/// The free disk space required at startup and before writes resume after a failure. It fits about ten
+/// request bodies from a busy workflow engine. With less, the next write would fail immediately.
 const MIN_FREE_BYTES: usize = 256 * 1024;
 
 /// The settings for opening a queue.
@@ -453,8 +453,8 @@ impl<D: Disk> RelayQueue<D> {
         self.mark_cursors_moved();
     }
 
-    /// Removes the segments that every replica has passed. The cursors must already be durable, so that
-    /// recovery does not report the missing segments as damage.
+    /// Removes the segments from which no replica needs any more request bodies. The replicas' delivery
+    /// cursors must already be durable, so that recovery does not report the missing segments as damage.
     fn remove_delivered_segments(&mut self) {
         let Some(passed) = self.min_cursor() else { return };
         while self.segments.len() > 1 && self.segments[0].last < passed {

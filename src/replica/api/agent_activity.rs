@@ -24,8 +24,8 @@ use quorate_types::{KeyId, Millis, TargetId, UnixMillis};
 /// are dropped.
 const MAX_NAMES: usize = 32_768;
 
-/// The time without a request after which an agent counts as silent. An agent polls again within a third of
-/// the head staleness limit, and a response takes at most 30 s.
+/// The time without a request after which an agent counts as silent. A working agent sends its next request
+/// within a third of the time for which a head stays valid, and a response takes at most 30 s.
 pub(super) const SILENT_AFTER: Millis = Millis::from_secs(60);
 
 /// The minimum interval between lookups of the targets that an agent key is bound to. While plans are being
@@ -61,9 +61,9 @@ struct AgentActivityState {
     keys: BTreeMap<KeyId, UnixMillis>,
     /// The time of the last anonymous request, which may have come from any target's agent.
     unnamed: Option<UnixMillis>,
-    /// The time of the last request from each agent that does not support the newest rules, keyed by name and
-    /// declared rules version (0 if none). Current agents never clear an entry, because an old and a new
-    /// agent can serve one target at once.
+    /// The time of the last request from each agent that does not support the newest rules, keyed by the
+    /// agent's name and declared rules version (0 if none). A request from an up-to-date agent never removes
+    /// an entry, because an old and a new agent can serve the same target at once.
     outdated: BTreeMap<(AgentName, u32), UnixMillis>,
     /// The time when this replica started to record agents' requests.
     started: UnixMillis,

@@ -52,7 +52,7 @@ async fn get_bundle(
         (Some(bundle), _) => Ok(Bytes::from_owner(bundle)),
         (None, Some(Extension(archive))) => match archive.bundle(digest).await {
             Ok(stored) => {
-                stored.map(Bytes::from).ok_or_else(|| "the bundle is not in its database".to_owned())
+                stored.map(Bytes::from).ok_or_else(|| "the bundle is not in the replica's database".to_owned())
             }
             Err(error) => Err(format!("cannot read the replica's database: {}", with_causes(&error))),
         },

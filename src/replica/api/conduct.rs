@@ -38,7 +38,7 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         .json::<Envelope>(
             200,
             "The named replica's conduct record, signed by the responding replica. `quorate replica \
-                 show --out` collects f+1 signatures",
+                 show --out` collects signatures from f+1 replicas, so that at least one is honest",
         )
         .error_responses(&[
             (400, "The name is malformed"),

@@ -84,8 +84,9 @@ fn parse_known_heads(header: &HeaderValue) -> Result<BTreeMap<Shard, HeadNumber>
     known.collect::<Option<_>>().ok_or_else(wrong)
 }
 
-/// Records a request for heads as proof that the requesting agent is alive. Does nothing if the agent's rules
-/// version or the cluster's uses state reports for that purpose.
+/// Records a request for heads as proof that the requesting agent is alive. Does nothing if liveness is
+/// instead taken from the agent's state reports, which depends on the rules versions of the agent and the
+/// cluster.
 fn record_agent_request(api: &AgentApi, headers: &HeaderMap) {
     let reports = Rules::from_number(declared_rules_version(headers)).is_some_and(Rules::observes_targets);
     if reports || api.in_force.borrow().genesis.rules.observes_targets() {

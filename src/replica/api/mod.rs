@@ -95,8 +95,8 @@ pub struct EpochMembers {
     pub operators: Operators,
     /// The replicas of the epoch.
     pub committee: Committee,
-    /// This replica's secret key. The API uses it only to sign conduct cases, and roots that this binary
-    /// supports.
+    /// This replica's secret key. The API uses it only to sign replicas' conduct records and to sign roots
+    /// whose rules this binary supports.
     pub key: SecretKey,
 }
 
@@ -130,8 +130,8 @@ pub fn router(api: AgentApi) -> Router {
         .merge(openapi::router())
 }
 
-/// Waits up to `seconds` for `look` to return a value from the feed, and returns `None` on timeout. Also
-/// returns when the replica stops, so that long-polling agents do not delay shutdown.
+/// Waits up to `seconds` for `look` to find a value among the served plans and heads. Returns `None` on
+/// timeout. Also returns early when the replica stops, so that long-polling agents do not delay shutdown.
 async fn poll_feed<T>(api: &AgentApi, seconds: Option<u64>, look: impl Fn(&Feed) -> Option<T>) -> Option<T> {
     let mut feed = api.feed.clone();
     let mut found = None;
@@ -185,7 +185,7 @@ impl IntoResponse for ApiError {
             Self::TooLarge(error) => answer(StatusCode::PAYLOAD_TOO_LARGE, error),
             Self::Refused(error) => answer(StatusCode::FORBIDDEN, error),
             Self::Conflict(error) => answer(StatusCode::CONFLICT, error),
-            Self::Busy => unavailable("too many commands are waiting to be ordered; try again"),
+            Self::Busy => unavailable("too many commands are waiting to be ordered by consensus; try again"),
             Self::TooMany(error) => later(StatusCode::TOO_MANY_REQUESTS, error),
             Self::Stopping => unavailable("this replica is shutting down; try another replica"),
         }

@@ -43,10 +43,10 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .post("/v1/operator-requests", "Post an operator's request")
         .json_request_body::<quorate_types::Envelope>("The signed request")
-        .json::<RequestOutcome>(200, "The request was already ordered. The body is its outcome")
+        .json::<RequestOutcome>(200, "The request was already committed by consensus. The response body is its outcome")
         .json::<QueuedRequestResponse>(
             202,
-            "The request is queued for ordering. Use its digest to poll for the outcome",
+            "The request is queued for consensus. Use its digest to poll for the outcome",
         )
         .error_responses(&[
             (400, "The request is malformed"),
@@ -65,10 +65,10 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         .get("/v1/operator-requests/{digest}", "The outcome of an operator's request")
         .path_parameter::<Digest>("digest", "SHA-256 of the request's body")
         .query::<RequestOutcomeQuery>()
-        .json::<RequestOutcome>(200, "The request was ordered. The body is its outcome")
+        .json::<RequestOutcome>(200, "The request was committed by consensus. The response body is its outcome")
         .error_responses(&[
             (400, "The digest or a parameter is malformed"),
-            (404, "This replica has no record that the request was ordered"),
+            (404, "This replica has no record that the request was committed by consensus"),
         ]);
 }
 
@@ -146,9 +146,9 @@ async fn get_request_outcome(
     let found = found.ok().and_then(Result::ok).and_then(|log| log.outcome(digest).cloned());
     found.map(Json).ok_or_else(|| {
         ApiError::NotFound(format!(
-            "this replica has no outcome for request {digest}: it is still pending, was never ordered, \
-             is older than the newest {OUTCOMES_KEPT} requests, or was ordered before this replica \
-             started"
+            "this replica has no outcome for request {digest}: it is still pending, was never \
+                 committed, is older than the newest {OUTCOMES_KEPT} requests, or was committed before this \
+                 replica started"
         ))
     })
 }

@@ -21,8 +21,9 @@ pub(super) const MAX_PENDING_PER_TARGET: usize = 16;
 /// this many plans in a few seconds, and it is 1/32 of the consensus queue's capacity.
 pub(super) const MAX_PENDING_PER_SIGNER: usize = 512;
 
-/// The number of recently ordered commands kept for deduplication. A duplicate from a client that sends to
-/// all replicas arrives within seconds, and a replica orders far fewer commands than this per minute.
+/// The number of recently ordered commands that are kept to detect duplicates. When a client sends the same
+/// command to all replicas, the copies arrive within seconds, and a replica orders far fewer commands than
+/// this per minute.
 const ORDERED_KEPT: usize = 4_096;
 
 /// The unit to which a quota of pending documents applies: a document kind and a signer's key ID.
@@ -52,7 +53,8 @@ pub(super) enum PendingAdmission {
     Waits,
     /// The document was already ordered.
     Ordered,
-    /// The signer is at its quota. Contains its number of pending documents.
+    /// The signer has reached its quota of pending documents. The value is the number of documents that it
+    /// has pending.
     Full(usize),
 }
 

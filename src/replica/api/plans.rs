@@ -35,11 +35,11 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .get("/v1/plans", "A target's logged plans")
         .description(
-            "Without `before`, only the newest 64 plans are considered, and the response has the \
-                 oldest 16 of those whose sequence number is above `after`. With `before`, the response has \
-                 the newest 16 plans whose sequence number is below `before`. Older plans come from the \
-                 database. If some requested plans may be missing, the response has the header \
-                 `quorate-plans-unavailable: true`.",
+            "Returns up to 16 plans. To page forward, set `after`: the response has the next plans \
+                 above that sequence number, but only from among the newest 64. To page backward, set \
+                 `before`: the response has the plans just below that sequence number, and older plans are \
+                 read from the database. If some requested plans may be missing, the response has the \
+                 header `quorate-plans-unavailable: true`.",
         )
         .query::<PlansQuery>()
         .json::<PlanPage>(

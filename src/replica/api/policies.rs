@@ -54,7 +54,7 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         document.get("/v1/policies", "The policies in force, and the signatures on proposed changes");
     operation.json::<ServedPolicies>(200, "The policies. `text` is a valid policy file");
     document
-        .get("/v1/policies/text", "The same as `/v1/policies`, with the text in pages")
+        .get("/v1/policies/text", "The same as `/v1/policies`, but with the policy text split into pages")
         .query::<PoliciesPageQuery>()
         .json::<PoliciesPage>(200, "One page of the policy text")
         .error_responses(&[(

@@ -35,7 +35,8 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         .json_request_body::<quorate_types::Envelope>("The signed receipt")
         .json::<QueuedReceiptResponse>(
             202,
-            "The receipt is queued for ordering on this replica. Send it to f+1 replicas",
+            "The receipt is queued for consensus on this replica. Send it to f+1 replicas, so that at \
+                 least one honest replica has it",
         )
         .error_responses(&[
             (400, "The receipt is malformed"),

@@ -55,7 +55,7 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .post("/v1/roots", "Post the root for the next epoch")
         .query::<SubmitRootQuery>()
-        .json_request_body::<Envelope>("The root, signed by owners of both epochs")
+        .json_request_body::<Envelope>("The root, signed by owners of both the current and the next epoch")
         .json::<QueuedRootResponse>(
             200,
             "This replica has accepted and co-signed the root, or the root is already committed as the \
@@ -63,16 +63,17 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         )
         .json::<QueuedRootResponse>(
             202,
-            "The root is queued for ordering, or it is a recovery root that ends a closed epoch. The \
-                 new epoch has started once `GET /v1/roots/EPOCH` returns the root",
+            "The root is queued for consensus, or it was accepted as a recovery root, which restarts \
+                 the cluster after a lost quorum. The new epoch has started once `GET /v1/roots/EPOCH` \
+                 returns the root",
         )
         .error_responses(&[
             (400, "A parameter is malformed"),
             (403, "Too few owners have signed the root, or it is not a valid successor of the current root"),
             (
                 409,
-                "The cluster could not continue with this root, or an active agent may be too old for its \
-                 rules",
+                "The cluster could not continue with this root, or an active agent may be too old to \
+                     support the root's rules version",
             ),
             (413, "The root is too large"),
             (
@@ -105,8 +106,8 @@ struct QueuedRootResponse {
     envelope: Option<Envelope>,
 }
 
-/// The handle with which the API moves this replica out of an epoch that it has closed after the quorum was
-/// lost (rule CONS-E4).
+/// The handle with which the API starts the next epoch after a lost quorum. It applies only if this replica
+/// has closed the current epoch, that is, permanently stopped signing in it (rule CONS-E4).
 #[derive(Clone, Debug)]
 pub struct ClosedEpoch {
     /// The consensus status, which shows whether this replica has closed the epoch.
@@ -123,7 +124,8 @@ impl Default for ClosedEpoch {
 }
 
 impl ClosedEpoch {
-    /// Ends the closed epoch with the owners' recovery root. Fails if this replica has not closed the epoch.
+    /// Ends the current epoch with a recovery root, which the owners sign to restart the cluster after a lost
+    /// quorum. Fails unless this replica has closed the epoch (permanently stopped signing in it).
     fn leave(&self, next: &VerifiedRoot, committee: &Committee) -> Result<(), RootRefusal> {
         if self.consensus.borrow().forgotten != Some(CLOSED) {
             return Err(RootRefusal::NotClosed(committee.epoch()));
@@ -182,10 +184,10 @@ async fn post_root(
     Ok((StatusCode::ACCEPTED, Json(queued)).into_response())
 }
 
-/// Rejects an upgrade to `rules` while an agent that does not support them is or may be active.
+/// Rejects an upgrade to `rules` if an agent that does not support them is active, or might be.
 ///
-/// One replica that has not seen the agent cannot approve the upgrade alone: new rules must be accepted by a
-/// quorum, and every quorum includes one of the f + 1 replicas that a working agent polls. Standby roots
+/// A single replica might not have seen that agent, but the check is still effective. A quorum must accept
+/// new rules, and every quorum includes one of the f + 1 replicas that a working agent polls. Standby roots
 /// (pre-signed next roots that replace a faulty replica) need no check, because they cannot change the rules.
 fn check_agents(api: &AgentApi, genesis: &Genesis, rules: Rules) -> Result<(), ApiError> {
     if genesis.rules.requires_upgraded_agents() || !rules.requires_upgraded_agents() {
@@ -207,8 +209,8 @@ fn check_agents(api: &AgentApi, genesis: &Genesis, rules: Rules) -> Result<(), A
         return Ok(());
     } else {
         format!(
-            "this replica or its epoch started less than {seconds} s ago, so it may not have seen an agent that is too old for \
-             {rules}. Check that all agents are upgraded"
+            "this replica or its epoch started less than {seconds} s ago, so an agent that is too old \
+                 for {rules} may not have contacted it yet. Check that all agents are upgraded"
         )
     };
     api.refused.count(SubmissionKind::Root, RejectionStage::Api, "outdated_agents");

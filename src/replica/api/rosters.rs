@@ -23,8 +23,8 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         .path_parameter::<u16>("shard", "The shard's number")
         .response(
             200,
-            "The shard's current list of target owners, agent keys and labels. Under rules 3, heads \
-                 carry the SHA-256 of these bytes",
+            "The shard's current list of target owners, agent keys and labels. Under rules 3, the \
+                 shard's heads contain the SHA-256 of this response body",
             serde_json::json!({"application/json": {"schema": {"type": "object"}}}),
         )
         .error_responses(&[(400, "The shard is not a number")]);

@@ -35,11 +35,12 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         .json_request_body::<quorate_types::Envelope>("The signed state report")
         .json::<StateReportResponse>(
             200,
-            "The report was not queued. If `news` lists changed targets, send a report of only those",
+            "The report was not queued. If the response's `news` field lists targets whose state has \
+                 changed, send a new report with only those targets",
         )
         .json::<StateReportResponse>(
             202,
-            "Every target in the report has changed, so the report is queued for ordering on this \
+            "Every target in the report has changed, so the report is queued for consensus on this \
                  replica",
         )
         .error_responses(&[
@@ -72,7 +73,8 @@ async fn post_state_report(
     let (report, signer) = (verified.report(), verified.signer());
     if now.since(report.at).max(report.at.since(now)) > STATE_REPORT_LIFETIME {
         return Err(ApiError::Conflict(
-            "the report's time is more than two minutes off; check the agent's clock".to_owned(),
+            "the report's timestamp is more than two minutes off from this replica's clock; check the \
+                 agent's clock".to_owned(),
         ));
     }
     let mut news = Vec::new();

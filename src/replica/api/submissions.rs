@@ -129,8 +129,8 @@ impl Submitter {
             PendingAdmission::Ordered => return Ok(()),
             PendingAdmission::Full(count) => {
                 let why = format!(
-                    "this key already has the maximum of {count} documents waiting to be ordered; \
-                     retry once some are ordered"
+                    "this key already has the maximum of {count} documents waiting to be ordered by \
+                         consensus; retry once some are committed"
                 );
                 return Err(refused("signer_full", ApiError::TooMany(why)));
             }

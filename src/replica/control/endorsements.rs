@@ -35,7 +35,7 @@ impl OutgoingBatch {
     pub(super) fn submit(&mut self, command: EncodedCommand) {
         match Command::new(command.head, command.body) {
             Ok(command) => self.commands.push(command),
-            Err(error) => tracing::error!(target: LOG_TARGET, %error, "a command is too large to be ordered"),
+            Err(error) => tracing::error!(target: LOG_TARGET, %error, "a command is too large to be submitted to consensus"),
         }
     }
 
@@ -43,7 +43,8 @@ impl OutgoingBatch {
         &self.commands
     }
 
-    /// Drops the endorsements and commands, so that messages sent before a restart are not sent again.
+    /// Drops the batch's signatures and commands and keeps only its journal records, so that messages sent
+    /// before a restart are not sent again.
     pub(super) fn keep_records_only(&mut self) {
         self.endorsements.clear();
         self.commands.clear();
@@ -93,9 +94,9 @@ impl ConsensusRequestSender {
         self.request(ConsensusRequest::Unsound(peer)).await;
     }
 
-    /// Sends consensus the state snapshot at a checkpoint height, with all signing records that must survive
-    /// a restart. `installed` is the height of the newest state that consensus installed. `ends` is set if
-    /// this checkpoint ends the epoch.
+    /// Sends the state snapshot at a checkpoint height to the consensus task, together with the records of
+    /// what this replica has signed, which must survive a restart. `installed` is the height of the newest
+    /// state that consensus installed. `ends` is set if this checkpoint ends the epoch.
     pub(super) async fn submit_checkpoint(
         &self,
         height: Height,

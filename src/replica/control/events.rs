@@ -163,7 +163,7 @@ impl ReplicaEventEmitter {
                     target: LOG_TARGET, ?plan, ?why, "a plan was rejected and not logged"
                 ),
                 FoldChange::ReceiptRefused { target, why } => {
-                    tracing::warn!(target: LOG_TARGET, ?target, ?why, "an ordered receipt was rejected and has no effect");
+                    tracing::warn!(target: LOG_TARGET, ?target, ?why, "a receipt was committed by consensus, but was rejected and has no effect");
                 }
                 FoldChange::EpochEnded(next) => {
                     let (replicas, next) = (next.committee().size().replicas(), next.committee().epoch());
@@ -171,10 +171,10 @@ impl ReplicaEventEmitter {
                 }
                 FoldChange::Target { target, fact } => log_target_change(target, fact),
                 FoldChange::RootRefused(why) => tracing::warn!(
-                    target: LOG_TARGET, %why, "an ordered root was rejected and does not start an epoch"
+                    target: LOG_TARGET, %why, "a root was committed by consensus, but was rejected and does not start an epoch"
                 ),
                 FoldChange::EvidenceRefused { offender, why } => {
-                    tracing::debug!(target: LOG_TARGET, %offender, %why, "ordered evidence was rejected and has no effect");
+                    tracing::debug!(target: LOG_TARGET, %offender, %why, "evidence was committed by consensus, but was rejected and has no effect");
                 }
                 // These changes need no event, because the status shows them.
                 FoldChange::AdviceScored { .. }
@@ -225,7 +225,7 @@ impl ReplicaEventEmitter {
     }
 
     fn emit_request_refused(&mut self, request: Option<&(Digest, String)>, why: &OperatorRefusal) {
-        tracing::warn!(target: LOG_TARGET, ?request, %why, "an ordered operator request was rejected and has no effect");
+        tracing::warn!(target: LOG_TARGET, ?request, %why, "an operator request was committed by consensus, but was rejected and has no effect");
         if let Some((digest, operator)) = request {
             self.push(ReplicaEvent::OperatorRequestRefused {
                 replica: self.replica.clone(),
@@ -281,20 +281,21 @@ fn trace_evidence(evidence: &VerifiedEvidence) {
 fn log_target_change(target: &quorate_types::TargetId, fact: &TargetFact) {
     match fact {
         TargetFact::Observed(state) => {
-            tracing::debug!(target: LOG_TARGET, %target, %state, "observed a target");
+            tracing::debug!(target: LOG_TARGET, %target, %state, "an agent reported the state of a target");
         }
         TargetFact::ChangedByHand { from, to } => {
             tracing::info!(target: LOG_TARGET, %target, %from, %to, "a target was changed by hand");
         }
         // An engine's outage affects thousands of targets at once, and the status lists them.
         TargetFact::Unreadable | TargetFact::Readable => {
-            tracing::debug!(target: LOG_TARGET, %target, ?fact, "an agent's access to a target has changed");
+            tracing::debug!(target: LOG_TARGET, %target, ?fact, "an agent lost or regained the ability to read a target");
         }
         TargetFact::PlanWithdrawn(seq) => {
             tracing::warn!(target: LOG_TARGET, %target, %seq, "no agent has sent a receipt for a plan, so the plan is on hold");
         }
         TargetFact::HaltedTemplate(template) => tracing::warn!(
-            target: LOG_TARGET, %target, template, "a policy template was halted because its plans made things worse or were undone"
+            target: LOG_TARGET, %target, template, "a policy template (a policy with `for_each`) was halted for all its targets because its \
+                 plans made things worse or were undone"
         ),
     }
 }

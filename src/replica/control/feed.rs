@@ -72,8 +72,8 @@ impl FeedPublisher {
         self.publish(|feed| feed.publish_advice(policy, advice));
     }
 
-    /// Modifies the feed in place. It has an entry for every target, so it is cloned only if a request still
-    /// holds it.
+    /// Modifies the feed (the plans and heads served to agents) in place. The feed has an entry for every
+    /// target and is large, so it is cloned only if a request is still reading it.
     fn publish(&self, change: impl FnOnce(&mut Feed)) {
         self.0.send_modify(|feed| change(Arc::make_mut(feed)));
     }

@@ -97,12 +97,13 @@ fn cycle(committee: &Arc<Committee>) -> Cycle {
 struct FoldOutcome {
     /// The endorsements that the control task asked to send.
     endorsed: Vec<Endorsement>,
-    /// The height of the newest installed state, according to the checkpoint request.
+    /// The height of the newest certified state that the replica has installed, as given in its checkpoint
+    /// request to consensus.
     installed: Height,
 }
 
-/// A test fixture: the control task of a single-replica cluster, and a reference control cycle that is always
-/// correct.
+/// A test fixture: the control task of a single-replica cluster, and a second control cycle that processes
+/// the same blocks to provide the expected results.
 struct ControlFixture {
     committee: Arc<Committee>,
     reference: Cycle,

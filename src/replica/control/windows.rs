@@ -14,8 +14,8 @@ use quorate_types::{UnixMillis, WindowIndex};
 pub(super) struct WindowCloser {
     monitor: MonitorHandle,
     reporting: ReportSchedule,
-    /// The windows that the monitor is still aggregating, oldest first. Other work does not block on the
-    /// monitor.
+    /// The windows that the monitor is still summarizing, oldest first. They are queued here so that the
+    /// control task does not block on the monitor.
     closings: VecDeque<PendingClose>,
     /// The number of entries in `closings` that started before the policies last changed. For these windows,
     /// it is no longer known which sources the policies named.
@@ -38,7 +38,8 @@ impl WindowCloser {
         self.reporting = ReportSchedule::resume_after(newest, parameters, now);
     }
 
-    /// Continues after `window`. The monitor still holds all data for later windows.
+    /// Schedules the next window to close as the one after `window`. The monitor still holds all data for
+    /// later windows.
     pub(super) const fn continue_after(&mut self, window: WindowIndex, parameters: Parameters) {
         self.reporting = ReportSchedule::continue_after(window, parameters);
     }

@@ -59,10 +59,12 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapsho
     gauge(
         encoder,
         "vital_usual",
-        "Baseline of a health measurement: its median over the older half of up to two days of history",
+        "Baseline of a health measurement: the median of the older half of its history, which covers \
+             up to two days",
         vitals(|vital| vital.usual),
     )?;
-    let help = "1 while a health measurement has slowed down or will reach its limit within 14 days";
+    let help = "1 while a health measurement shows a slowdown, or predicts a full disk or excessive clock drift \
+         within 14 days";
     gauge(encoder, "vital_warning", help, vitals(|vital| Some(vital.warning.is_some().into())))?;
     status.conduct.as_ref().map_or(Ok(()), |conduct| encode_agreed_conduct(encoder, conduct))
 }

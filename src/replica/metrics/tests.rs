@@ -31,7 +31,7 @@ use quorate_knowledge::{
 use quorate_monitor::{IngestTally, RefusalReason};
 use quorate_types::{Height, Millis, ReplicaIndex, UnixMillis};
 
-/// Returns a conduct overview in which r0 has a misbehaviour pattern and receives nothing from r1.
+/// Returns a conduct overview in which replica r0 is flagged as lagging and receives nothing from replica r1.
 fn conduct_with_faults() -> ConductOverview {
     let (r0, r1) = (ReplicaIndex::new(0), ReplicaIndex::new(1));
     let noted = ActivePattern {

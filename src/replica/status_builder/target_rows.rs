@@ -26,8 +26,9 @@ use quorate_types::{KeyId, Millis, PublicKey, TargetId, UnixMillis};
 /// to wait for an engine that is slow to show a change.
 const RECEIPT_TIMEOUT: Millis = Millis::from_secs(60);
 
-/// The number of targets whose agent liveness is checked per poll. This covers 5,000 targets within one
-/// window, and an agent counts as silent only after a minute.
+/// The number of targets whose agents are checked for liveness in each status update. At this rate, 5,000
+/// targets are checked within one window. That is fast enough, because an agent counts as silent only after a
+/// minute.
 const ROWS_PER_POLL: usize = 128;
 
 /// The mapping from status rows to targets, and the set of rows modified since the status was last published.

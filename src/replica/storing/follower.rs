@@ -45,8 +45,8 @@ impl From<ArchiveError> for FollowError {
     }
 }
 
-/// A handle to the task that owns the journal. That task exits when all its senders are dropped, so the
-/// sender is weak to avoid keeping it alive.
+/// A handle to the task that owns the journal. It holds a weak channel sender, so that it does not keep that
+/// task alive: the task exits when all strong senders are dropped.
 #[derive(Clone, Debug)]
 pub(super) struct JournalHandle(pub(super) mpsc::WeakSender<ConsensusRequest>);
 

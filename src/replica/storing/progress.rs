@@ -9,7 +9,8 @@ use quorate_types::{Height, UnixMillis};
 /// The progress and health of the store task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StoreProgress {
-    /// The newest height stored in Postgres. Until that is known, the journal's height at startup.
+    /// The newest height stored in Postgres. Until Postgres has reported a height, this is the journal's
+    /// height at startup.
     pub(crate) applied: Height,
     /// The agreed time at the `applied` height, or zero if it is not known yet.
     pub(crate) agreed_time: UnixMillis,

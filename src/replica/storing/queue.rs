@@ -20,12 +20,13 @@ use quorate_types::Height;
 /// windows of 10,000 series.
 pub(super) const QUEUE_BYTES: usize = 64 * 1024 * 1024;
 
-/// The row limit of one transaction, which the first block may exceed. A row needs up to three statements, so
-/// a database with a few milliseconds of latency finishes well before the transaction times out.
+/// The maximum number of rows in one database transaction, except that a transaction always stores at least
+/// one block. A row needs up to three SQL statements, so a database with a few milliseconds of latency
+/// finishes well before the transaction times out.
 const TRANSACTION_ROWS: usize = 500;
 
-/// The limit on block bytes in one transaction, which the first block may exceed. The SQL statements are
-/// twice this size.
+/// The maximum total size of the blocks in one database transaction, except that a transaction always stores
+/// at least one block. The SQL statements are twice this size.
 pub(super) const TRANSACTION_BYTES: usize = 8 * 1024 * 1024;
 
 /// The estimated memory use of one series' maps. Each B-tree node allocates space for eleven entries.
@@ -75,8 +76,8 @@ const fn as_closed_window(change: &FoldChange) -> Option<&MergedWindow> {
     if let FoldChange::WindowClosed(closed) = change { Some(closed) } else { None }
 }
 
-/// Estimates the size of a derived head. It lists every target in its shard, which the size of the commands
-/// does not account for.
+/// Estimates the memory use of a head that a block produced. A head lists every target in its shard, so its
+/// size cannot be estimated from the block's commands.
 fn head_bytes(change: &FoldChange) -> usize {
     if let FoldChange::HeadDerived(head) = change {
         head.targets.len() * 2 * size_of::<HeadEntry>()

@@ -22,7 +22,8 @@ const LOG_TARGET: &str = "quorate::replica::storing::source";
 pub(super) enum NextBatch {
     /// The blocks to store. Empty if all committed blocks are stored.
     Blocks(Vec<Arc<PendingBlock>>),
-    /// The blocks up to this checkpoint are unavailable. The journal continues from it.
+    /// The blocks up to this checkpoint are no longer available. The journal holds only the blocks after the
+    /// checkpoint.
     Missing(StoreCheckpoint),
 }
 
@@ -83,7 +84,7 @@ impl BlockSource {
         // STORE-2
         if let Some(blocks) = self.queue.batch_after(stored, self.max_blocks) {
             if self.follower.take().is_some() {
-                tracing::info!(target: LOG_TARGET, %stored, "the store has caught up with the control loop");
+                tracing::info!(target: LOG_TARGET, %stored, "the database has caught up with the committed blocks");
             }
             return Ok(NextBatch::Blocks(blocks));
         }
@@ -107,7 +108,7 @@ impl BlockSource {
                 Err(error) => return Err(error),
             }
         }
-        tracing::info!(target: LOG_TARGET, %stored, "the store is catching up from the journal");
+        tracing::info!(target: LOG_TARGET, %stored, "the database is behind; storing the missing blocks from the journal");
         let (follower, missing) = JournalReplayer::start(config, &journal, stored).await?;
         let follower = self.follower.insert(follower);
         match missing {

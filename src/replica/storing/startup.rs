@@ -63,12 +63,13 @@ pub enum StoreStartError {
         folder: PathBuf,
         /// The newest signed view recorded in the database.
         database: View,
-        /// The height that the database has reached. This is its newest stored height, unless its newest
-        /// signed height is what proves the journal stale.
+        /// The height recorded in the database that the journal is compared with. This is the newest signed
+        /// height if that height proves the journal stale, and otherwise the newest stored height.
         height: Height,
         /// The newest view in which the journal holds a signature.
         journal: View,
-        /// The journal's counterpart to `height`: its newest committed or signed height.
+        /// The journal's newest committed or signed height, whichever kind was compared with the database's
+        /// `height`.
         journal_height: Height,
     },
 }

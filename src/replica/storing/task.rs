@@ -35,8 +35,9 @@ use quorate_types::{Height, Millis, UnixMillis, View};
 
 const LOG_TARGET: &str = "quorate::replica::storing::task";
 
-/// The capacity of the queue of certified heads: about ten minutes' worth. A head that does not fit is not
-/// recorded. The next head supersedes it, and the feed still serves it.
+/// The capacity of the queue of certified heads waiting to be stored, about ten minutes' worth. If the queue
+/// is full, a head is not stored in the database. That is harmless, because agents are still served that head
+/// and the next head supersedes it.
 const HEAD_QUEUE: usize = 64;
 
 /// The backoff settings for reconnecting.
@@ -97,7 +98,8 @@ pub(crate) struct StoreTask {
     progress: watch::Sender<StoreProgress>,
     injected_fault: watch::Receiver<Option<DrillFault>>,
     stop: watch::Receiver<bool>,
-    /// Whether the journal has been checked against the database for being stale.
+    /// Whether the journal has been compared with the database to check that the journal is not an outdated
+    /// copy.
     is_checked: bool,
     /// The hour of agreed time in which the last retention sweep ran.
     last_sweep_hour: Option<u64>,
@@ -332,7 +334,8 @@ impl StoreTask {
         Ok(())
     }
 
-    /// Passes the journal's newest durably signed view and height to the writer, and returns the view.
+    /// Passes the newest view and height that this replica has signed, according to its journal, to the
+    /// database writer. Returns that view.
     fn record_signed_position(&self, writer: &mut StoreWriter) -> View {
         let consensus = self.consensus.borrow();
         writer.note_signed(consensus.signed, consensus.signed_height);
@@ -424,7 +427,7 @@ async fn record_head(writer: &mut StoreWriter, head: &Certified<Head>) -> Result
         // The next head supersedes this one.
         None => {
             tracing::warn!(
-                target: LOG_TARGET, error = %with_causes(&error), "a certified head was not recorded"
+                target: LOG_TARGET, error = %with_causes(&error), "cannot store a certified head in the database; the next head will supersede it"
             );
             Ok(())
         }

@@ -523,7 +523,7 @@ mod tests {
         }
     }
 
-    /// The proxy rejects the tunnel, so the CONNECT request is all that it receives.
+    /// The test proxy rejects the tunnel, so the only request that it receives is the CONNECT request.
     #[tokio::test]
     async fn requests_to_an_engine_use_the_configured_proxy() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");

@@ -16,7 +16,8 @@ use tracing_subscriber::{Layer, filter::Targets, registry::LookupSpan};
 
 use super::export::TraceExporter;
 
-/// The `tracing` target whose spans are exported: this program's, but not those of its libraries.
+/// The `tracing` target whose spans are exported. It matches this program's own spans, but not those of its
+/// libraries.
 const EXPORTED_TARGET: &str = "quorate";
 
 /// Returns the layer that exports this program's `tracing` spans.

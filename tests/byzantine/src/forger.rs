@@ -82,7 +82,8 @@ fn forged_summary(policies: &[Policy]) -> WindowSummary {
     WindowSummary { series: series.collect() }
 }
 
-/// Returns endorsements of plans that set every pool to its maximum, instead of the derived plans.
+/// Returns endorsements of forged plans that set every pool to its maximum. They replace the endorsements of
+/// the plans that the control cycle computed.
 fn forged_endorsements(
     member: &AdversaryReplica,
     decided: &CycleResult,

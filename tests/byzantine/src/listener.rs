@@ -29,7 +29,7 @@ use quorate_runtime::{clock::wall_clock, http::server, lifecycle::wait_for_shutd
 use quorate_types::Millis;
 use tokio::time::{Instant, MissedTickBehavior};
 
-/// The interval at which link status is polled and the file is flushed.
+/// The interval at which the status of the peer links is polled and the file of recorded frames is flushed.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Records frames until shutdown is requested.
@@ -82,7 +82,8 @@ pub(crate) async fn run(config: &ReplicaConfig, membership: Membership, file: &P
     Ok(())
 }
 
-/// The consensus core and journal of the replica that the listener replaces.
+/// A replica that votes honestly and records the frames that it receives. It uses the consensus core and
+/// journal of the replica that it replaces.
 struct RecordingReplica {
     core: Core,
     batches: Batches,
@@ -146,7 +147,7 @@ impl RecordingReplica {
         Ok(inputs)
     }
 
-    /// Processes the core's outputs, except those meant for the application.
+    /// Processes the consensus core's outputs, except those meant for the application.
     fn process_outputs(&mut self) -> anyhow::Result<()> {
         while let Some(output) = self.core.poll_output() {
             let (to, message) = match output {

@@ -47,13 +47,13 @@ use quorate_types::{
     UnixMillis, WindowIndex,
 };
 
-/// The maximum number of commands in a script.
+/// The maximum number of log commands that are generated from one fuzz input.
 const MAX_COMMANDS: usize = 96;
 
 /// The time at which a log starts, in Unix milliseconds: the start of window 100.
 pub const START_MS: u64 = 1_000_000;
 
-/// The number of commands per block in the cycle's log.
+/// The number of commands per block in a generated log.
 const BLOCK_COMMANDS: usize = 4;
 
 /// Fuzzes decoding and applying one command, given as its head and body bytes.
@@ -149,7 +149,7 @@ pub(crate) fn new_cycle(me: usize) -> Cycle {
     Cycle::new(config).expect("the genesis is valid")
 }
 
-/// Generates blocks until they hold `commands` commands or the script ends, and commits each block to
+/// Generates blocks until they hold `commands` commands or the fuzz input ends, and commits each block to
 /// `cycle`.
 pub(crate) fn generate_and_commit_blocks(
     log: &mut LogGenerator,
@@ -171,7 +171,8 @@ pub(crate) fn generate_and_commit_blocks(
     blocks
 }
 
-/// Returns a certificate without signatures for `block`. The fold does not check them.
+/// Returns a quorum certificate for `block` that has no signatures. That suffices because the fold does not
+/// check a block's signatures.
 fn unsigned_certificate(block: &Block) -> QuorumCertificate {
     QuorumCertificate {
         view: block.view(),
@@ -266,7 +267,7 @@ impl LogGenerator {
         }
     }
 
-    /// Generates the next block of commands from the script.
+    /// Generates the next block of commands from the fuzz input.
     fn generate_block(
         &mut self,
         script: &mut FuzzScript<'_>,
@@ -283,7 +284,7 @@ impl LogGenerator {
         Arc::new(Block::new(view, replica_index(0), justify, Payload::new(carried.collect())))
     }
 
-    /// Generates the next commands from the script, usually just one.
+    /// Generates the next commands from the fuzz input, usually just one.
     fn generate_commands(
         &mut self,
         script: &mut FuzzScript<'_>,

@@ -39,7 +39,8 @@ fn try_verify(evidence: Evidence) -> Option<VerifiedEvidence> {
     VerifiedEvidence::verify(evidence, CLUSTER.committee()).ok()
 }
 
-/// Generates evidence from statements signed by an offender that the script selects.
+/// Generates evidence from statements that one replica signs. The fuzz input selects the replica and the
+/// statements.
 fn generate_signed_evidence(script: &mut FuzzScript<'_>) -> Evidence {
     let offender = script.pick(REPLICAS);
     let key = &CLUSTER.replicas[offender];

@@ -24,7 +24,7 @@ use quorate_disk::{Disk, DiskError, SALT_BYTES, Salt};
 /// The segment size, small enough that a few entries fill several segments.
 const SEGMENT_BYTES: u64 = 512;
 
-/// The maximum number of entries that a script appends.
+/// The maximum number of journal entries that are appended for one fuzz input.
 const MAX_ENTRIES: usize = 32;
 
 /// Decodes a sequence of length-prefixed consensus records and application records, as a replica does during
@@ -62,7 +62,7 @@ pub fn fuzz_records(bytes: &[u8]) {
     while core.poll_output().is_some() {}
 }
 
-/// Writes valid segments, corrupts them as the script directs, and reopens the journal.
+/// Writes valid segments, corrupts them as the fuzz input directs, and reopens the journal.
 pub fn fuzz_segments(bytes: &[u8]) {
     let mut script = FuzzScript::new(bytes);
     let files = InMemoryFiles::default();
@@ -113,7 +113,7 @@ pub fn fuzz_segments(bytes: &[u8]) {
 struct InMemoryFiles(Rc<RefCell<BTreeMap<String, Vec<u8>>>>);
 
 impl InMemoryFiles {
-    /// Applies one scripted mutation to a file or to the directory.
+    /// Applies one mutation, which the fuzz input selects, to a file or to the directory.
     fn mutate(&self, script: &mut FuzzScript<'_>) {
         let mut files = self.0.borrow_mut();
         let names: BTreeSet<String> = files.keys().cloned().collect();

@@ -56,7 +56,8 @@ fn overlapping_writers(sql: &str, dialect: &str) -> String {
     to_json_lines(&[a, b, event(3, "COMPLETE", "a"), event(4, "COMPLETE", "b"), event(5, "FAIL", "w")])
 }
 
-/// Returns the lineage seeds, each as a target name, a seed name and the input bytes.
+/// Returns the initial corpus inputs for the OpenLineage fuzz targets, each as a fuzz target's name, the
+/// input's name and its bytes.
 pub(crate) fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     const REBUILD: &str = "DELETE FROM t WHERE d >= '2026-03-01' AND k IN (1, 2); INSERT INTO t (k) SELECT 1 FROM (SELECT 2 FROM t) u";
     const MERGE: &str = "BEGIN; LOCK TABLE t; MERGE INTO t USING u ON t.k = %s WHEN NOT MATCHED THEN INSERT VALUES (1); COMMIT";

@@ -29,7 +29,7 @@ use quorate_types::{
     statement_bytes,
 };
 
-/// The maximum number of steps in a script. Longer scripts find no additional bugs.
+/// The maximum number of steps that are generated from one fuzz input. More steps find no additional bugs.
 const MAX_STEPS: usize = 64;
 
 /// Decodes the input as a stream of frames from a connection.
@@ -83,13 +83,14 @@ pub fn fuzz_messages(bytes: &[u8]) {
     }
 }
 
-/// Returns the command batch that the replica under test already has when it receives the proposal from
-/// `outline`.
+/// Returns the batch of commands that the replica under test already has when it receives a proposal that
+/// refers to that batch.
 fn batch() -> Vec<Command> {
     (0..4).map(|number| Command::new([number], []).expect("the command is within the size limit")).collect()
 }
 
-/// Returns a proposal outline: a proposal that refers to the commands from `batch` instead of carrying them.
+/// Returns a proposal outline: a proposal that refers to the commands from `command_batch` instead of
+/// carrying them.
 pub(crate) fn outline() -> task::PeerPayload {
     let genesis = QuorumCertificate::genesis(CLUSTER.committee());
     let block = Arc::new(Block::new(View::new(1), replica_index(1), genesis, Payload::new(batch())));
@@ -178,12 +179,13 @@ fn assert_evidence_verifies(evidence: Evidence) {
     assert!(verified.is_ok(), "{verified:?}");
 }
 
-/// Returns a snapshot of an application state. The replica under test has state 0.
+/// Returns a snapshot of the test application state numbered `which`. The replica under test has state
+/// number 0.
 fn state(which: u8) -> StateSnapshot {
     StateSnapshot::from_bytes(&[which]).expect("the state is within the size limit")
 }
 
-/// Three Byzantine peers of the replica under test, which sign whatever the script selects.
+/// Three Byzantine peers of the replica under test, which sign whatever the fuzz input selects.
 #[derive(Debug)]
 struct ByzantinePeers {
     committee: Committee,

@@ -11,7 +11,7 @@ pub struct FuzzScript<'a> {
 }
 
 impl<'a> FuzzScript<'a> {
-    /// Creates a script that reads from `bytes`.
+    /// Creates a script (a sequence of choices) that is read from the fuzz input `bytes`.
     #[must_use]
     pub const fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes }
@@ -34,12 +34,12 @@ impl<'a> FuzzScript<'a> {
         }
     }
 
-    /// Returns an index in `0..of`.
+    /// Returns an index in `0..of` that the fuzz input selects.
     pub fn pick(&mut self, of: usize) -> usize {
         usize::from(self.byte()) % of.max(1)
     }
 
-    /// Returns a boolean.
+    /// Returns a boolean that the fuzz input selects.
     pub fn flag(&mut self) -> bool {
         self.byte() & 1 == 1
     }

@@ -21,7 +21,8 @@ use quorate_ingest::{
 use quorate_monitor::{Batch, Monitor, MonitorParameters};
 use quorate_types::{UnixMillis, WindowIndex};
 
-/// The maximum decompressed body size on the ingest endpoint's fast path.
+/// The maximum size of a small request body after decompression, in bytes. It matches the limit of the ingest
+/// endpoint's fast path.
 const MAX_BODY_BYTES: usize = 256 * 1024;
 
 /// The monitor's current time, which is also the timestamp of the samples in the seeds.

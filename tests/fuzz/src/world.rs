@@ -77,8 +77,8 @@ impl FuzzCluster {
             .expect("the genesis is valid")
     }
 
-    /// Returns the ID of the genesis target at this index. The index wraps around, and one value selects an
-    /// unknown target.
+    /// Returns the ID of the genesis target at this index. A large index wraps around, and one index value
+    /// returns an ID that is not in the genesis.
     #[must_use]
     pub fn target(&self, index: usize) -> TargetId {
         let known = self.genesis.targets.get(index % (self.genesis.targets.len() + 1));

@@ -220,7 +220,7 @@ async fn assert_agent_tolerates(
     running.await.expect("it does not panic").expect("the agent exits cleanly");
 }
 
-/// The events that an agent emits, with those received so far.
+/// A stream of an agent's events, together with the events that the test has received so far.
 struct AgentEventStream {
     behaviour: MockReplicaBehaviour,
     events: mpsc::Receiver<AgentEvent>,

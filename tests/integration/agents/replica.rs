@@ -27,7 +27,7 @@ use quorate_types::{CycleNumber, Digest, HeadNumber, Millis, Shard, TargetId};
 /// The interval at which a new head is certified. An agent's `stale_after` is much longer.
 const HEAD_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns the fixture's plan, issued one second ago.
+/// Returns the test fixture's example plan, with an issue time of one second ago.
 pub(crate) fn recent_plan() -> Plan {
     let now = wall_clock();
     Plan {

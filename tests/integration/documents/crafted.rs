@@ -112,8 +112,9 @@ fn small_nonces() -> Vec<CraftedVector> {
         .collect()
 }
 
-/// Returns vectors in which replica 0's key has a torsion component, which no verifier detects. The plan is
-/// varied until the cofactorless equation holds with a small-order R.
+/// Returns Ed25519 test vectors in which replica 0's public key has a small-order component, which no
+/// verifier detects. The signed plan is varied until a signature whose point R has small order satisfies the
+/// cofactorless verification equation.
 fn small_nonces_under_a_mixed_key() -> Vec<CraftedVector> {
     let torsion = EIGHT_TORSION[1];
     let mixed: EdwardsPoint = &secret_scalar() * ED25519_BASEPOINT_TABLE + torsion;

@@ -154,7 +154,8 @@ pub(crate) fn run_python(code: &str, input: &str) -> String {
     String::from_utf8(output.stdout).expect("it writes UTF-8")
 }
 
-/// Asserts that all three verifiers return the `expected` verdict for every case.
+/// Asserts that the library, `quorate verify` and `examples/verify.py` all return the `expected` verdict for
+/// every case.
 pub(crate) fn assert_all_verifiers_return(expected: bool, cases: &[(String, VerifierInput)]) {
     let mut files = DocumentFiles::new();
     let documents: Vec<VerifierInput> = cases.iter().map(|(_, documents)| documents.clone()).collect();

@@ -28,7 +28,8 @@ fn start_expecting_refusal(cluster: &mut ManualCluster, index: usize) -> String 
     log
 }
 
-/// Returns the file names in the guide's table of backups, for a replica in epoch 2.
+/// Returns the names of the files that the documentation tells operators to back up, for a replica in
+/// epoch 2.
 fn documented_backup_files() -> Vec<String> {
     let table = include_str!("../../../docs/recovery.md").lines().filter(|line| line.starts_with("| "));
     let names = table.flat_map(|row| row.split('|').nth(1).unwrap_or_default().split('`').skip(1).step_by(2));

@@ -67,7 +67,7 @@ fn verifier_exit_codes(home: &Path, epoch: u64, roots: &str) -> Vec<Option<i32>>
     commands.into_iter().chain([script]).map(code).collect()
 }
 
-/// Writes a root of epoch 2 that only its own new owner has signed.
+/// Writes a forged root for epoch 2. It names a new owner, and only that owner has signed it.
 fn forge_second_root(cluster: &ManualCluster) {
     let file = |name: &str| cluster.directory.path().join(name);
     let genuine = VerifiedRoot::verify_pinned(&fs::read(file("root-2.json")).expect("it is there"))

@@ -9,7 +9,7 @@ use std::{
     process::Command,
 };
 
-/// Builds the binary and returns its path.
+/// Builds the `quorate-byzantine` binary and returns its path.
 pub(crate) fn program() -> PathBuf {
     let replica = Path::new(env!("CARGO_BIN_EXE_quorate"));
     let profile = replica.parent().expect("the binary has a parent directory");

@@ -213,7 +213,8 @@ impl DevTestCluster {
         self.dev.id()
     }
 
-    /// Returns the PIDs of `quorate dev` and of every process listed in its ready file.
+    /// Returns the PIDs of `quorate dev` and of every process that it listed in `ready.json` after starting
+    /// the cluster.
     pub(crate) fn processes(&self) -> Vec<u32> {
         let reported = self.ready["processes"].as_object().expect("the ready file lists processes by name");
         let reported = reported.values().filter_map(|pid| u32::try_from(pid.as_u64()?).ok());
@@ -434,7 +435,8 @@ fn write_example_policy(directory: &Path, changes: &[(&str, &str)]) -> String {
     path.display().to_string()
 }
 
-/// Starts `quorate dev` and waits for its ready file.
+/// Starts `quorate dev` and waits until it writes `ready.json`, which shows that all of the cluster's
+/// processes are running.
 fn start_dev(directory: &Path, arguments: &[String]) -> (Child, Value) {
     let ready_file = directory.join(READY_FILE);
     // Remove any ready file left by an earlier start, which would be mistaken for the new one.

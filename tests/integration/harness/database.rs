@@ -141,14 +141,14 @@ impl TestPostgresServer {
         Some(self.url(name))
     }
 
-    /// Fills the small tmpfs completely.
+    /// Fills up the small tmpfs that holds a test database, so that writes to that database fail.
     pub(crate) fn fill_disk(&self) {
         let mut file = fs::File::create(self.filler_file_path()).expect("the ballast file can be created");
         let piece = [0x55; 4096];
         while file.write_all(&piece).is_ok() {}
     }
 
-    /// Frees the space that was used to fill the tmpfs.
+    /// Deletes the filler file from the test database's tmpfs, so that the disk is no longer full.
     pub(crate) fn free_disk(&self) {
         fs::remove_file(self.filler_file_path()).expect("the tmpfs was filled");
     }

@@ -49,7 +49,7 @@ pub(crate) struct JournalAudit {
     pub(crate) pbft: BTreeMap<(&'static str, View, Height), Digest>,
     last_timeout: Option<View>,
     last_checkpoint: Option<Height>,
-    /// The latest view and height for each kind of PBFT message.
+    /// The view and height of the latest signed PBFT message of each kind.
     slots: BTreeMap<&'static str, (View, Height)>,
     blocks: BTreeMap<BlockId, Arc<Block>>,
     last_report: Option<WindowIndex>,

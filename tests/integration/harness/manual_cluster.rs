@@ -222,7 +222,8 @@ impl ManualCluster {
         Some(self.status(index)?.checkpoint?.height)
     }
 
-    /// Waits until a replica has made `count` more checkpoints, and returns the height.
+    /// Waits until a replica has made `count` more checkpoints, and returns the height of its latest
+    /// checkpoint.
     pub(crate) fn wait_for_checkpoints(&self, index: usize, count: u64) -> Height {
         let from = self.checkpoint(index).map_or(0, Height::number);
         let wanted = Height::new(from + count * CHECKPOINT_INTERVAL);

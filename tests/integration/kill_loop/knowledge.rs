@@ -8,7 +8,8 @@ use std::{collections::BTreeMap, path::Path};
 use quorate_config::{ReplicaConfig, ReplicaFlags};
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Row as _};
 
-/// The compared tables, each with the columns that must be equal on all replicas.
+/// The Postgres tables that are compared between replicas, each with the columns that must be equal on all of
+/// them.
 const COLUMNS: [(&str, &str); 8] = [
     ("block_headers", "height, view, digest, parent, proposer, commands"),
     ("merged_windows", "height, window_index, cycle, closed_at, finality, reporters, partial_reporters"),

@@ -50,7 +50,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A function that measures one kind of recovery several times.
 type RecoveryBenchmark = fn(&mut ClusterUnderLoad) -> Vec<Millis>;
 
-/// The index of the last replica. The others are a quorum without it.
+/// The index of the last replica. The other replicas form a quorum without it.
 const LAST_REPLICA: usize = REPLICAS - 1;
 
 #[test]
@@ -267,7 +267,7 @@ impl ClusterWithHistory {
         KillOnDrop(replica.spawn().expect("the program starts"))
     }
 
-    /// Waits until a replica has the whole history.
+    /// Waits until a replica has all blocks of the history that was generated for this measurement.
     fn wait_for_full_history(&self, index: usize) {
         let whole = harness::poll(|| {
             let status: StatusSnapshot =

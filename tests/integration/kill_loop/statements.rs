@@ -29,7 +29,7 @@ use quorate_consensus_io::task::PeerPayload;
 use quorate_knowledge::log::command::ControlCommand;
 use quorate_types::{Committee, Digest, Height, Protocol, ReplicaIndex, Signature, View, WindowIndex};
 
-/// More than two thirds of the replicas.
+/// The quorum size: more than two thirds of the replicas.
 const QUORUM: usize = REPLICAS - (REPLICAS - 1) / 3;
 
 /// The numeric codes of the statement kinds, as defined in docs/statements.md.
@@ -59,8 +59,8 @@ enum SigningPosition {
 }
 
 impl SigningPosition {
-    /// Returns whether both positions are for the same kind of statement, in which case the lower position
-    /// was signed first.
+    /// Returns whether two signing positions (such as views or windows) belong to the same kind of statement.
+    /// If they do, the statement at the lower position was signed first.
     fn is_in_same_sequence(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Endorsement(one), Self::Endorsement(two)) => one.kind == two.kind,
@@ -89,7 +89,8 @@ struct BlockLinks {
     justified_height: Height,
 }
 
-/// All signed statements, each with its signer and the source in which it was first seen.
+/// All signed statements that were observed, each with its signer and where it was first seen: in network
+/// traffic or in a journal.
 #[derive(Debug)]
 pub(crate) struct Statements {
     committee: Committee,
@@ -103,7 +104,7 @@ pub(crate) struct Statements {
     certificates: BTreeSet<Digest>,
     /// The block of each height, and where it was first seen to be committed.
     committed: BTreeMap<Height, (BlockId, String)>,
-    /// The source of the statement that is being checked.
+    /// Where the statement that is being checked was seen: in network traffic or in a journal.
     source: String,
 }
 
@@ -193,8 +194,9 @@ impl Statements {
         self.derive_commits();
     }
 
-    /// Records the commits that follow from the certificates on the wire. HotStuff-2 commits a block once it
-    /// and a child are certified in consecutive views. Chained HotStuff needs a grandchild too.
+    /// Records the commits that follow from the quorum certificates in the recorded network traffic.
+    /// HotStuff-2 commits a block once it and a child are certified in consecutive views. Chained HotStuff
+    /// needs a grandchild too.
     fn derive_commits(&mut self) {
         let follows_its_parent = |block: &&BlockLinks| {
             let is_next = block.justified.number() + 1 == block.view.number();

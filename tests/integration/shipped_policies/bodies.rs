@@ -53,7 +53,8 @@ pub(super) struct ExportTimes {
 }
 
 impl ExportTimes {
-    /// Returns the export of a process that started an hour before the replica.
+    /// Returns the timestamps for this window's export from a process that started an hour before the
+    /// replica.
     pub(super) fn new(at: ScenarioWindow) -> Self {
         Self { start: START.minus(Millis::from_secs(3_600)), time: at.time() }
     }

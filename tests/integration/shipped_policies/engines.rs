@@ -26,7 +26,7 @@ pub(super) fn drop_during_incident(at: ScenarioWindow, bodies: Vec<EngineRequest
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum AirflowFault {
     Nothing,
-    /// Tasks wait in the pool with this name in the metrics.
+    /// Tasks wait in an Airflow pool. The value is the pool's name as it appears in the metrics.
     Backlog(&'static str),
     /// The scheduler's loop is blocked, while its exporter thread keeps running.
     Hang,
@@ -71,8 +71,8 @@ pub(super) enum ArgoFault {
     NoLeader,
 }
 
-/// Returns the exports of a leader and a standby controller. They have the same resource, and the standby
-/// exports last.
+/// Returns the metric exports of two Argo controllers, a leader and a standby. They have the same OTLP
+/// resource attributes, and the standby exports last.
 pub(super) fn argo_requests(at: ScenarioWindow, fault: ArgoFault) -> Vec<EngineRequest> {
     let body = |metrics| {
         EngineRequest::otlp(&[("service.name", "workflows-controller")], "workflows-controller", metrics)
@@ -119,7 +119,8 @@ pub(super) enum TemporalFault {
     Failures,
 }
 
-/// Returns the exports of two workers. They have the same resource, so only their start times differ.
+/// Returns the metric exports of two Temporal workers. They have the same OTLP resource attributes, so only
+/// their start times distinguish them.
 pub(super) fn temporal_requests(at: ScenarioWindow, fault: TemporalFault) -> Vec<EngineRequest> {
     const BOUNDS_MS: [f64; 7] = [100.0, 500.0, 1_000.0, 5_000.0, 10_000.0, 100_000.0, 1_000_000.0];
     const SLOTS: u32 = 100;
@@ -286,7 +287,8 @@ fn counter(at: ScenarioWindow, name: &str, labels: LabelPairs<'_>, normal: u32, 
     ExportTimes::new(at).counter(name, labels, INITIAL_COUNT + at.total(normal, incident))
 }
 
-/// Returns the series of `actions.toml`, which all show their symptom in the incident.
+/// Returns requests with the series that the policies in `actions.toml` read. During the incident, every
+/// series shows the symptom that its policy detects.
 pub(super) fn all_symptoms_requests(at: ScenarioWindow) -> Vec<EngineRequest> {
     // The bounds that OpenTelemetry's semantic conventions recommend for request durations.
     const BOUNDS: [f64; 14] =

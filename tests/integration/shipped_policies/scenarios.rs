@@ -33,14 +33,16 @@ impl PolicyScenario {
 /// What a policy must do. No policy may make a plan in the healthy phase.
 #[derive(Clone, Copy)]
 pub(super) enum ExpectedReaction {
-    /// No finding when healthy, a finding in the incident, and none at the end.
+    /// The policy has no finding while the system is healthy, has a finding during the incident, and has none
+    /// at the end.
     Finding,
     /// Like `Finding`, and the policy also makes a plan in the incident.
     Plan(Goal),
     /// The policy makes no plan until the incident is over, and then one that undoes the response to the
     /// incident. Its condition also holds while the system is healthy.
     Restore(Goal),
-    /// A capacity model, which has a finding in every window, adds slots in the incident.
+    /// The policy is a capacity model, which has a finding in every window, and it adds slots during the
+    /// incident.
     ScaleUp,
     /// A capacity model adds slots in the incident and removes slots afterwards.
     ScaleUpAndDown,

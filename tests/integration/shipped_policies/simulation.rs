@@ -74,7 +74,7 @@ struct ScenarioReplica {
     submitted: Vec<EncodedCommand>,
     agent: SecretKey,
     receipts: u64,
-    /// One list for each policy, in the order of the genesis.
+    /// Each policy's observations, one per window. Policies are in the order of the genesis.
     histories: Vec<Vec<PolicyObservation>>,
 }
 
@@ -124,8 +124,8 @@ impl ScenarioReplica {
         assert!(ingested.rejected.is_empty(), "points were rejected: {:?}", ingested.examples);
     }
 
-    /// Passes a window's lineage gauges to the monitor. The ingest task does the same, but needs a runtime
-    /// and a clock.
+    /// Passes the gauges that are derived from a window's OpenLineage events to the monitor. It replaces the
+    /// production ingest task, which needs an async runtime and a clock.
     fn measure_lineage(&mut self, window: WindowIndex) {
         let until = window.close(WINDOW).minus(LAG);
         let mut batch = Batch::default();

@@ -18,7 +18,7 @@ pub(super) enum ScenarioPhase {
     Recovery,
 }
 
-/// One window of a scenario. An engine's export depends on nothing else.
+/// One window of a test scenario. It alone determines what a scripted engine exports in that window.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ScenarioWindow {
     pub(super) window: u32,

@@ -124,5 +124,5 @@ async fn a_restart_loads_bundles_within_a_byte_limit_and_the_rest_is_served_from
     let replica = serve(&[], &url).await;
     assert_eq!(replica.bundle(Digest::of(&bundles[0])).await.expect("it is stored"), bundles[0]);
     let missing = replica.bundle(Digest::ZERO).await.expect_err("it was never stored").to_string();
-    assert!(missing.contains("404") && missing.contains("is not in its database"), "{missing}");
+    assert!(missing.contains("404") && missing.contains("is not in the replica's database"), "{missing}");
 }

@@ -25,8 +25,8 @@ impl Default for DigestApplication {
 }
 
 impl DigestApplication {
-    /// Applies a block's commands. If one ends the epoch, discards the commands after it and returns its
-    /// body.
+    /// Applies a block's commands. If a command ends the epoch, discards the later commands and returns the
+    /// body of the command that ended it.
     pub fn apply(&mut self, block: &Block) -> Option<Vec<u8>> {
         for command in block.payload().commands() {
             let mut hasher = Hasher::default();

@@ -17,7 +17,8 @@ pub(crate) struct Ballots {
     in_force: Vec<Policy>,
     /// The policy list that each operator voted for, and when the vote expires.
     votes: BTreeMap<u8, (Vec<Policy>, UnixMillis)>,
-    /// The signers of the latest policy change, until the fold reports that change.
+    /// The operators who signed the latest policy change. It is reset to `None` once the fold reports that
+    /// change.
     unreported_signers: Option<BTreeSet<u8>>,
 }
 

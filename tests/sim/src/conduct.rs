@@ -37,7 +37,8 @@ pub fn fault_free_scenario(replicas: usize, protocol: Protocol) -> Scenario {
     }
 }
 
-/// One row of the conduct table: the result of one run.
+/// The result of one simulation run with a faulty or Byzantine replica. It becomes one row of the table in
+/// `docs/conduct.md`.
 #[derive(Debug)]
 pub struct ConductRow {
     /// The fault that replica r1 has in this run, or the kind of adversary that it is.
@@ -47,7 +48,7 @@ pub struct ConductRow {
     is_honest: bool,
 }
 
-/// Runs the scenario of every row of the conduct table with the given protocol.
+/// Runs one simulation for each row of the table in `docs/conduct.md`, with the given protocol.
 pub fn run_all_rows(protocol: Protocol) -> impl Iterator<Item = ConductRow> {
     let (other, for_ms) = (ReplicaIndex::new(2), FAULT_DURATION_MS);
     let crash = |away_ms| {
@@ -168,7 +169,8 @@ impl fmt::Display for ConductRow {
     }
 }
 
-/// Renders the conduct table, followed by a summary of detection latencies.
+/// Renders the table for `docs/conduct.md`, which shows the response to each fault and adversary, followed by
+/// a summary of detection latencies.
 #[must_use]
 pub fn render_table(rows: &[ConductRow]) -> String {
     let lines: Vec<String> = rows.iter().map(ConductRow::to_string).collect();

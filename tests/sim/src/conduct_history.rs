@@ -15,7 +15,7 @@ use quorate_knowledge::{
 };
 use quorate_types::{Height, ReplicaIndex};
 
-/// The evidence and conduct facts that one block produced.
+/// The evidence and the changes in replicas' conduct assessments that one block produced.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BlockConduct {
     /// The offender and kind of each piece of evidence that the block logged.
@@ -29,10 +29,11 @@ pub struct BlockConduct {
     applied_by: BTreeSet<ReplicaIndex>,
 }
 
-/// All blocks of a run that produced evidence or conduct facts.
+/// All blocks of a run that logged evidence or changed the assessment of a replica's conduct.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConductHistory {
-    /// The record of each block that produced evidence or conduct facts, keyed by height.
+    /// The record of each block that logged evidence or changed the assessment of a replica's conduct, keyed
+    /// by height.
     pub entries: BTreeMap<Height, BlockConduct>,
     /// The time at which any replica first detected evidence.
     pub witnessed_ms: Option<u64>,
@@ -78,7 +79,8 @@ impl ConductHistory {
         harm.map(|fact| format!("a correct replica was penalized: {fact}"))
     }
 
-    /// Returns all conduct facts in order, each with its block's record.
+    /// Returns all changes in replicas' conduct assessments in order, each with the record of the block that
+    /// produced it.
     pub fn facts(&self) -> impl Iterator<Item = (&BlockConduct, &ConductFact)> {
         self.entries.values().flat_map(|entry| entry.facts.iter().map(move |fact| (entry, fact)))
     }

@@ -143,9 +143,10 @@ impl ControlDriver {
         wall_clock(now_ms, self.skew_ms)
     }
 
-    /// Returns when the control cycle's periodic timer next fires, or `None` once all windows are reported
-    /// and settled. That cutoff is the same for all replicas. Otherwise a replica whose clock was set back
-    /// would keep reporting long-closed windows and prevent the cluster from becoming idle.
+    /// Returns when the control cycle's periodic timer next fires, or `None` once the simulated telemetry has
+    /// ended and its last windows have been processed. That end time is the same for all replicas. Otherwise
+    /// a replica whose clock was set back would keep reporting long-closed windows and prevent the cluster
+    /// from becoming idle.
     pub(crate) fn next_tick_ms(&self) -> Option<u64> {
         (self.next_tick_ms < self.telemetry.end_ms()).then_some(self.next_tick_ms)
     }

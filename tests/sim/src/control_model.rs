@@ -86,7 +86,8 @@ struct TargetModel {
     owner: String,
     /// The operators with an active stop on this target, each with the counter of its newest stop request.
     stopped_by: BTreeMap<KeyId, u64>,
-    /// The newest control cycle at the time when the last stop was lifted.
+    /// The number of the newest control cycle at the time when the last operator stop on this target was
+    /// lifted.
     resumed_cycle: u64,
     /// Whether a plan has failed, or was withdrawn or undone. The owner may then have to resume the target
     /// even though no operator stopped it.
@@ -204,7 +205,8 @@ impl ControlModel {
         self.ballots.in_force()
     }
 
-    /// Returns the counter of each operator's newest active stop.
+    /// Returns, for each operator with an active stop, the counter value in that operator's newest stop
+    /// request.
     #[must_use]
     pub fn stops(&self) -> BTreeMap<KeyId, u64> {
         let mut stops = BTreeMap::new();
@@ -547,8 +549,8 @@ impl ControlModel {
         }
     }
 
-    /// Checks and records a logged receipt. It must be for a logged plan and signed by a bound key, and each
-    /// key's counters must increase.
+    /// Checks and records a logged receipt. It must be for a logged plan and be signed by an agent key that
+    /// is bound to the target. The receipt counters of each key must increase.
     fn check_receipt(
         &mut self,
         receipt: &Receipt,

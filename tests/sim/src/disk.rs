@@ -234,7 +234,8 @@ impl SimDiskState {
 }
 
 impl SimFile {
-    /// Keeps some, all or none of the unsynced bytes, and may corrupt those it keeps.
+    /// Simulates a torn write: keeps some, all or none of the file's unsynced bytes, and may corrupt those
+    /// that it keeps.
     fn tear(&mut self, met: &mut BTreeMap<&'static str, u64>, stream: &mut Stream) {
         let cut = std::mem::take(&mut self.cut);
         if !cut.is_empty() && stream.chance(500) {

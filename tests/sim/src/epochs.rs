@@ -50,12 +50,13 @@ const COMMITTEES: [&[u8]; 4] = [&[0, 1, 2, 3], &[0, 1, 2, 3, 4], &[0, 1, 2, 3, 4
 /// epoch or, if another member is Byzantine, while the committee is largest.
 const OFFLINE_MEMBER: u8 = 0;
 
-/// The members that stay in the committee after the third epoch, besides `OFFLINE_MEMBER`. One of the two may
-/// be Byzantine. In some runs the other has slow links in both directions, so all the fast replicas that hold
-/// the state are about to leave.
+/// The two members that stay in the committee after the third epoch, besides `OFFLINE_MEMBER`. One of them
+/// may be Byzantine. In some runs the other has slow links, so that the only fast replicas with the current
+/// state are those that are leaving the committee.
 const REMAINING_MEMBERS: [u8; 2] = [4, 5];
 
-/// The members that may be Byzantine. One leaves in the last change but keeps signing, and the others stay.
+/// The members of which one may be chosen to be Byzantine. The first leaves in the last committee change but
+/// keeps signing, and the others stay in the committee.
 const BYZANTINE_CANDIDATES: [u8; 3] = [3, 4, 5];
 
 /// How long an epoch lasts before the command that ends it is submitted, in milliseconds.
@@ -111,16 +112,16 @@ impl fmt::Display for EpochRunStats {
     }
 }
 
-/// An honest member and its view of the cluster.
+/// An honest committee member, with the epochs and roots that it has learned of.
 #[derive(Debug)]
 struct EpochMember {
     chain: EpochChain,
     /// The member's node, or `None` if it is not in the committee of the latest epoch it has learned of.
     node: Option<SimNode>,
     is_up: bool,
-    /// The highest view in which it had signed when it closed its epoch.
+    /// The highest view in which the member had signed when it closed its epoch after a quorum loss.
     closed: Option<View>,
-    /// Whether it has left the committee, finished its handover and stopped.
+    /// Whether the member has left the committee, finished handing over its state, and stopped.
     is_gone: bool,
 }
 
@@ -147,7 +148,8 @@ struct EpochSimulation {
     members: BTreeMap<u8, EpochMember>,
     traitor: Option<ByzantineMember>,
     slow: Option<u8>,
-    /// The roots that actually took effect. `endings` holds how each earlier epoch ended.
+    /// The chain of roots that took effect in this run. The `endings` field holds the proof of how each
+    /// earlier epoch ended.
     actual_roots: Roots,
     endings: BTreeMap<u64, EpochEndProof>,
     loss: QuorumLoss,
@@ -282,7 +284,7 @@ impl EpochSimulation {
         self.events.insert((self.now_ms + after_ms, self.sequence), event);
     }
 
-    /// Returns the epoch in which the offline member goes down.
+    /// Returns the epoch in which `OFFLINE_MEMBER` goes offline for its long outage.
     const fn offline_epoch(&self) -> u64 {
         if self.traitor.is_some() { COMMITTEES.len() as u64 - 1 } else { 1 }
     }

@@ -85,7 +85,8 @@ pub struct Invariants {
     applied: BTreeMap<ReplicaIndex, (u64, DigestApplication)>,
     decided: BTreeMap<u64, DecidedHeight>,
     blocks: BTreeMap<BlockId, Arc<Block>>,
-    /// The blocks that the quorum votes sent so far allow to be committed.
+    /// The blocks that have received enough votes so far for the protocol's commit rule to allow committing
+    /// them.
     committable: BTreeSet<BlockId>,
     /// For PBFT, the committable block at each height, with the view in which it first became committable.
     committable_at: BTreeMap<Height, (View, BlockId)>,
@@ -242,7 +243,8 @@ impl Invariants {
         self.orders.policies()
     }
 
-    /// Returns the counter of each operator's latest active stop.
+    /// Returns, for each operator with an active stop, the counter value in that operator's latest stop
+    /// request.
     #[must_use]
     pub fn stops(&self) -> BTreeMap<KeyId, u64> {
         self.orders.stops()
@@ -286,7 +288,8 @@ impl Invariants {
         self.submitted.insert(command.digest());
     }
 
-    /// Records an adversary's message. Its commands count as submitted, and its blocks are stored.
+    /// Records an adversary's message. The commands in the message count as submitted, and the blocks in it
+    /// are stored for later checks.
     pub fn record_adversary_message(&mut self, words: &WirePayload) {
         let WirePayload::Consensus(message) = words else { return };
         match message {

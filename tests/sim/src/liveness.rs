@@ -17,10 +17,11 @@ use crate::{
 };
 use quorate_types::{CommitteeSize, Millis, Protocol, ReplicaIndex};
 
-/// The duration of a view at the maximum timeout, allowing for a slow clock and message delays.
+/// The duration of a view at the maximum timeout, in milliseconds, allowing for a slow clock and message
+/// delays.
 const LONGEST_VIEW_MS: u64 = 8_500;
 
-/// The total time allowed for all views with live leaders.
+/// The part of the recovery time limit that covers all views whose leaders are running, in milliseconds.
 const LIVE_VIEWS_MS: u64 = 2_000;
 
 /// The limits within which some replica must commit a block after the faults end.
@@ -212,7 +213,8 @@ fn subsets(replicas: usize, size: usize) -> Vec<Vec<usize>> {
     larger.collect()
 }
 
-/// Builds the case of f silent leaders, in every possible position.
+/// Builds the liveness test case in which f replicas are silent, with one scenario for each choice of those
+/// replicas.
 fn dead_leaders(replicas: usize) -> LivenessCase {
     let faults = CommitteeSize::new(replicas).map_or(0, CommitteeSize::faults);
     let scenario = |dead: Vec<usize>| {
@@ -268,7 +270,8 @@ fn changing_partitions() -> LivenessCase {
     LivenessCase { name: "2\\|2 partitions, one after the other", replicas: 4, scenarios }
 }
 
-/// Builds the case of f adversaries that keep making single replicas lock, even after the other faults end.
+/// Builds the liveness test case in which f adversaries repeatedly make a single honest replica lock on a
+/// block, even after the other faults end.
 fn hidden_locks(replicas: usize) -> LivenessCase {
     let faults = CommitteeSize::new(replicas).map_or(0, CommitteeSize::faults);
     let scenario = |seed| {
@@ -364,8 +367,8 @@ pub fn late_join_with_adversaries(kind: AdversaryKind, liars: &[usize]) -> Scena
     scenario
 }
 
-/// Returns a PBFT scenario in which the first primary censors replica 0. Its single command stays pending
-/// while other replicas keep submitting.
+/// Returns a PBFT scenario in which the first primary censors replica 0. Replica 0's only command stays
+/// pending while the other replicas keep submitting commands.
 #[must_use]
 pub fn censoring_primary() -> Scenario {
     let mut scenario = baseline_scenario(4, 10);

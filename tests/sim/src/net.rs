@@ -19,14 +19,15 @@ pub enum Delay {
         /// The maximum delay in milliseconds.
         most_ms: u64,
     },
-    /// Nearly constant, so messages are rarely reordered.
+    /// A nearly constant delay, so messages are rarely reordered.
     Steady {
         /// The base delay in milliseconds.
         ms: u64,
         /// The maximum extra delay in milliseconds.
         jitter_ms: u64,
     },
-    /// Geometrically distributed: each additional step is half as likely as the previous one.
+    /// A geometrically distributed delay in multiples of `step_ms`. Each multiple is half as likely as the
+    /// previous one.
     Halving {
         /// The length of one step in milliseconds.
         step_ms: u64,
@@ -188,8 +189,8 @@ impl SimNetwork {
         self.conditions = LinkConditions::CALM;
     }
 
-    /// Returns the delay of each copy of a message, in milliseconds. The result is empty if the message is
-    /// lost.
+    /// Returns one delay, in milliseconds, for each time that a message is delivered: none if it is lost, and
+    /// two if it is duplicated.
     pub fn delays_ms(&mut self, now_ms: u64, from: ReplicaIndex, to: ReplicaIndex) -> Vec<u64> {
         self.traffic.sent += 1;
         if !self.is_link_up(from, to) {

@@ -67,7 +67,7 @@ impl SimClock {
     }
 }
 
-/// The observable result of executing one output.
+/// The observable result of executing one output of a replica's consensus core or control cycle.
 #[derive(Clone, Debug)]
 pub enum NodeEffect {
     /// An internal effect only, such as an append to the journal.
@@ -148,7 +148,8 @@ pub struct SimNode {
     plant: Option<InjectedBug>,
     telemetry: Option<Arc<SimulatedTelemetry>>,
     running: Option<RunningNode>,
-    /// A scheduled crash: the number of outputs to execute first, and the kind of crash.
+    /// A scheduled crash: the number of consensus and control cycle outputs that the replica executes before
+    /// it crashes, and the kind of crash.
     scheduled_crash: Option<(u64, Crash)>,
     incarnation: u64,
 }
@@ -497,7 +498,7 @@ impl SimNode {
     }
 }
 
-/// The next output to execute.
+/// The next output to execute, from a replica's consensus core or control cycle.
 enum NextNodeOutput {
     Send(ReplicaIndex, WirePayload),
     Core(Output),

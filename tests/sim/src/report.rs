@@ -15,7 +15,8 @@ use quorate_consensus::InputRejection;
 use quorate_knowledge::evidence::EvidenceKind;
 use quorate_types::ReplicaIndex;
 
-/// The minimum number of non-empty commits per hour of virtual time for a run to count as busy.
+/// The minimum number of non-empty commits per hour of virtual time. With fewer, the simulation was too idle
+/// to count as test coverage.
 pub const BUSY_COMMITS_PER_HOUR: u64 = 500;
 
 const HOUR_MS: u64 = 3_600_000;

@@ -105,7 +105,8 @@ pub fn is_admissible(key: Digest) -> bool {
     BAD_KEYS.iter().all(|bad| bad.parse() != Ok(key))
 }
 
-/// Schedules the requests with which operators of both owners vote for a conduct proposal at `at_ms`.
+/// Schedules the requests with which operators of both owners vote at `at_ms` for a proposal about replica
+/// conduct, such as a quarantine.
 #[must_use]
 pub fn schedule_conduct_vote(
     motion: &Motion,

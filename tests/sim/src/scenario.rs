@@ -149,7 +149,8 @@ impl ScenarioFault {
     }
 }
 
-/// An attack on batches that adversaries run in addition to their usual behaviour.
+/// An attack on the batches in which replicas distribute commands. Adversaries run it in addition to their
+/// usual behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchAttack {
     /// Adversaries send their batches to only half of the replicas.
@@ -197,7 +198,8 @@ pub struct Scenario {
     /// Whether adversaries submit the same reports as honest replicas, so that only their specific attack
     /// exposes them.
     pub adversaries_report: bool,
-    /// The attack that adversaries run on batches, or `None` if proposals do not reference batches.
+    /// The attack that adversaries run on command batches, or `None` if proposals carry their commands
+    /// instead of referring to batches.
     pub batches: Option<BatchAttack>,
     /// The replicas whose disks will be damaged. Together with the adversaries they number at most f.
     pub damaged: Vec<(ReplicaIndex, DiskDamage)>,

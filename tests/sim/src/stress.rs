@@ -38,7 +38,7 @@ pub enum Stress {
     LargeCommands,
     /// Every replica submits commands faster than the network can commit them.
     Overload,
-    /// A replica gets the messages of one height late, between two restarts.
+    /// A replica restarts twice, and between the restarts it receives the messages of one height late.
     LateMessages,
     /// A replica restarts with an older copy of its journal, but keeps its database.
     OlderJournal,

@@ -39,7 +39,8 @@ const START_TIME: UnixMillis = UnixMillis::new(1_800_000_000_000);
 /// The number of windows that are still reported after all faults end.
 const WINDOWS_AFTER_HEALING: u64 = 10;
 
-/// The number of windows after the last report during which the control cycle's timers still matter.
+/// The number of windows for which the control cycle's timers keep running after the last window has been
+/// reported.
 const WINDOWS_TO_SETTLE: u64 = 6;
 
 const SERIES: &str = "queue.length";
@@ -158,7 +159,7 @@ pub fn genesis(window: Millis) -> Genesis {
     }
 }
 
-/// The number of policy lists that operators can choose from.
+/// The number of alternative policy lists that the simulated operators can vote for.
 pub const POLICIES: u8 = 4;
 
 /// Returns one of four policy lists: the genesis policies, the genesis policies in reverse order, with one

@@ -64,8 +64,8 @@ pub struct RoundTripCodec {
 }
 
 impl RoundTripCodec {
-    /// The number of entries at which the cache is cleared. A broadcast reaches all replicas within far fewer
-    /// messages.
+    /// The number of entries at which the cache of decoded messages is cleared. It is far more than the
+    /// number of messages that are sent while one broadcast reaches all replicas.
     const MAX_CACHE_ENTRIES: usize = 1024;
 
     /// The size above which messages are not cached.

@@ -109,7 +109,8 @@ enum WorldEvent {
 struct TrackedCommand {
     command: Command,
     at: ReplicaIndex,
-    /// The incarnation of the replica that received the command, or `None` if the replica was down.
+    /// The start count of the replica that received the command, which shows whether it has restarted since.
+    /// It is `None` if the replica was down.
     incarnation: Option<u64>,
 }
 
@@ -127,7 +128,8 @@ struct ConsensusWorld<'a> {
     downtime_ms: BTreeMap<ReplicaIndex, u64>,
     network: SimNetwork,
     codec: RoundTripCodec,
-    /// The batch state of each replica, by replica and incarnation.
+    /// The command batches that each replica holds, keyed by the replica and the number of times it has
+    /// started.
     batches: BTreeMap<(ReplicaIndex, u64), Batches>,
     invariants: Invariants,
     chronicle: ConductHistory,
@@ -135,7 +137,7 @@ struct ConsensusWorld<'a> {
     signer: CommandSigner,
     /// The number of events at the time when all faults ended.
     events_at_healing: Option<u64>,
-    /// The highest view and height at the time when all faults ended.
+    /// The highest view and height that any replica had reached when all faults ended.
     healed_at: Option<(u64, u64)>,
     recovered: Option<RecoveryBounds>,
     signed_views: Vec<u64>,

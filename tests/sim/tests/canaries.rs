@@ -17,11 +17,12 @@ use quorate_types::ReplicaIndex;
 /// The number of seeds within which each injected bug must be detected.
 const SEEDS: usize = 40;
 
-/// The maximum length of the runs used. Longer runs detect nothing more.
+/// The maximum length of a run in these tests, in milliseconds. Longer runs detect no additional injected
+/// bugs.
 const SHORT_MS: u64 = 30_000;
 
-/// Asserts that one of the first short scenarios, modified by `change`, produces a violation whose message
-/// contains `what`.
+/// Asserts that at least one short scenario from the first few seeds, after `change` has modified it,
+/// produces an invariant violation whose message contains `what`.
 fn assert_detected(what: &str, replicas: usize, change: impl Fn(&mut Scenario)) {
     let scenarios = (0..).map(|seed| Scenario::from_seed(seed, Some(replicas)));
     let mut others = Vec::new();

@@ -62,7 +62,8 @@ fn clean_series_give_fewer_than_three_alarms_in_ten_thousand_samples() {
     }
 }
 
-/// Counts the alarms over eight days, one day per seed, with a sample every ten seconds.
+/// Counts the outlier detector's false alarms over eight days, one day per seed, with a sample every ten
+/// seconds.
 #[test]
 fn outlier_false_alarms_per_day_match_the_docs() {
     const SAMPLES_A_DAY: u64 = 8640;

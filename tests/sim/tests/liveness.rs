@@ -23,7 +23,7 @@ fn replicas_that_crash_after_timing_out_in_different_views_recover() {
     assert!(outcome.recovered.is_some(), "the replicas never resynchronized their views");
 }
 
-/// Checks rule PBFT-V1.
+/// Checks rule PBFT-V1: a primary that never orders one submitter's commands is replaced.
 #[test]
 fn a_primary_that_censors_one_submitter_is_replaced() {
     assert_eq!(run(liveness::censoring_primary()).violation, None);

@@ -31,7 +31,8 @@ pub(super) struct AirflowApi {
     login: AirflowLogin,
     bounds: ResponseLimits,
     token: watch::Sender<Option<Secret>>,
-    /// Allows one login at a time, because all targets share the token.
+    /// A lock that allows only one login at a time, because all targets of one Airflow share its access
+    /// token.
     login_lock: Semaphore,
 }
 
@@ -71,7 +72,8 @@ impl AirflowApi {
         parse_response(&doing, &answer, &[&token])
     }
 
-    /// Returns a token newer than the last one that `seen` observed, logging in if necessary.
+    /// Returns an Airflow access token that is newer than the last one read from the channel `seen`. Logs in
+    /// unless another task has already fetched such a token.
     async fn new_token(
         &self,
         doing: &str,

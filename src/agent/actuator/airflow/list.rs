@@ -26,8 +26,8 @@ const PAGE_SIZE: usize = 100;
 /// supported fleet.
 const MAX_ENTRIES: usize = 100_000;
 
-/// The number of attempts per page before the scan fails. One lost request must not mark thousands of targets
-/// as unreadable.
+/// The number of attempts to fetch one page of Airflow's DAG or pool list before reading the list fails. One
+/// lost request must not mark thousands of targets as unreadable.
 const MAX_PAGE_ATTEMPTS: u8 = 3;
 
 /// The cached list of all DAGs or all pools.
@@ -45,17 +45,17 @@ struct ListScans {
     running: Option<ListScan>,
 }
 
-/// One scan of all pages of a list.
+/// One pass over all pages of Airflow's DAG or pool list.
 #[derive(Debug)]
 struct ListScan {
     started: Instant,
     at: UnixMillis,
-    /// The state of each entry by name. `None` means an unlimited pool.
+    /// The state of each DAG or pool, by name. `None` means a pool with unlimited slots.
     states: BTreeMap<String, Option<DesiredState>>,
     offset: usize,
     total: Option<usize>,
-    /// Whether entries were added or removed between two page requests. If so, the scan may have skipped some
-    /// entries.
+    /// Whether DAGs or pools were added or removed between two page requests. If so, this scan may have
+    /// skipped some of them.
     has_shifted: bool,
     /// The number of failed attempts to fetch the next page.
     failures: u8,
@@ -79,7 +79,8 @@ enum AirflowListEntry {
         name: String,
         slots: i64,
     },
-    /// An unrecognized entry. It is ignored so that the others can still be parsed.
+    /// A list entry that is not a recognizable DAG or pool. It is ignored so that the other entries can still
+    /// be parsed.
     Other(IgnoredAny),
 }
 
@@ -92,7 +93,8 @@ impl AirflowListCache {
         Self { path: "/api/v2/pools?order_by=id", scans: Mutex::default() }
     }
 
-    /// Returns the state of the entry called `name`. `what` describes the entry in error messages.
+    /// Returns the state of the DAG or pool called `name`. `what` describes that DAG or pool in error
+    /// messages.
     pub(super) async fn find(
         &self,
         api: &AirflowApi,
@@ -130,13 +132,14 @@ impl AirflowListCache {
             (_, Some(None)) => "the pool is unlimited; next: set its number of slots in Airflow".to_owned(),
             (Some(error), None) => error.clone(),
             (None, None) => {
-                "Airflow does not list it; next: check its name and the user's permissions".to_owned()
+                "Airflow does not list it; next: check the name of the pool or DAG, and the Airflow \
+                     user's permissions".to_owned()
             }
         };
         Err(ActuatorError::WrongAnswer { doing: format!("read {what}"), problem })
     }
 
-    /// Reads the next page, and returns whether it was the last.
+    /// Fetches the next page of the DAG or pool list, and returns whether it was the last page.
     async fn read_page(
         &self,
         api: &AirflowApi,
@@ -146,7 +149,7 @@ impl AirflowListCache {
         let _turn = engine.acquire_for_routine_read().await;
         let path = format!("{}&limit={PAGE_SIZE}&offset={}", self.path, read.offset);
         let AirflowListPage { entries, total_entries } =
-            api.call("read the list", Method::GET, &path, None).await?;
+            api.call("read the list of pools or DAGs", Method::GET, &path, None).await?;
         read.has_shifted |= read.total.replace(total_entries).is_some_and(|before| before != total_entries);
         (read.offset, read.failures) = (read.offset + entries.len(), 0);
         let is_last = entries.is_empty() || read.offset >= total_entries.min(MAX_ENTRIES);

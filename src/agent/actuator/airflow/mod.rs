@@ -69,8 +69,8 @@ const SUPPORTED_VERSIONS: [&str; 5] = ["3.0.", "3.1.", "3.2.", "3.3.", "3.4."];
 /// The maximum name length. Airflow's name columns hold 250 characters for DAGs and 256 for pools.
 const MAX_NAME_LENGTH: usize = 256;
 
-/// The number of targets on one Airflow from which periodic state reads use the list endpoints. Below this
-/// number, one request per target is cheaper than listing an Airflow with many DAGs.
+/// The minimum number of targets on one Airflow at which the agent polls their states by listing all DAGs or
+/// pools. With fewer targets, one request per target is cheaper than listing an Airflow with many DAGs.
 const MIN_TARGETS_FOR_LISTING: usize = 32;
 
 /// The settings of an Airflow actuator.
@@ -78,7 +78,7 @@ const MIN_TARGETS_FOR_LISTING: usize = 32;
 pub struct AirflowSettings {
     /// The base URL of Airflow's API server, including any path prefix, such as `http://127.0.0.1:8080`.
     pub url: String,
-    /// Whether the password or token may be sent to another machine over plain http://.
+    /// Whether to allow sending the Airflow password or token to another machine over plain http://.
     pub in_clear: bool,
     /// The credentials that the agent uses for Airflow.
     pub login: AirflowLogin,
@@ -150,7 +150,7 @@ pub enum AirflowSettingsError {
     /// The pool or DAG name is invalid.
     #[error(
         "{0:?} is not a valid pool or DAG name: it must have 1 to 256 characters and must not be `~`, \
-         which matches all of them"
+             which Airflow treats as a wildcard"
     )]
     Name(String),
     /// The secret could not be read.
@@ -220,8 +220,9 @@ impl AirflowActuator {
                     tracing::info!(
                         target: LOG_TARGET,
                         pool = name,
-                        "deferred tasks occupy slots in this pool: if the target in the policy file \
-                             lists its series in `seen`, add airflow.pool.deferred_slots to that list"
+                        "deferred tasks occupy slots in this pool: if this target has a `seen` list \
+                             (the series that add up to the pool's size) in the policy file, add \
+                             airflow.pool.deferred_slots to that list"
                     );
                 }
                 Ok(())
@@ -305,9 +306,11 @@ impl AirflowActuator {
         self.api.call::<AirflowDagResponse>(&doing, Method::PATCH, &path, Some(&body)).await.map(drop)
     }
 
-    /// Shifts the end of a retry plan's failure period by the time that Airflow may take to record a failure,
-    /// waits until that end, and returns the extended period. It overlaps the next plan's period. That is
-    /// harmless, because a retried task is no longer in the failed state.
+    /// Waits until Airflow has had time to record all task failures between `after` and `until`. Returns that
+    /// period with its end extended by the recording delay.
+    ///
+    /// The extended period overlaps that of the next retry plan. This is harmless, because a retried task is
+    /// no longer in the failed state.
     async fn await_recorded_period(&self, after: UnixMillis, until: UnixMillis) -> TaskFailurePeriod {
         let until = until.plus(self.recording_delay);
         let left = until.since(clock::wall_clock()).min(self.recording_delay);
@@ -331,9 +334,11 @@ impl AirflowActuator {
         self.api.call(&format!("read the failed tasks of Airflow DAG {id}"), Method::GET, &path, None).await
     }
 
-    /// Clears the tasks that failed in the period `span` and their downstream tasks, so that Airflow runs
-    /// them again. Clears nothing if there are more than `most` in total. Only tasks returned by a dry run
-    /// are cleared, because a run may contain older failures that this plan does not cover.
+    /// Clears the Airflow tasks that failed in the period `span`, and their downstream tasks, so that Airflow
+    /// runs them again. Clears nothing if there are more than `most` such tasks in total.
+    ///
+    /// The tasks are first listed by a dry run and then cleared explicitly, because a DAG run may contain
+    /// older failures that the plan does not cover.
     async fn retry_failed_tasks(
         &self,
         id: &str,
@@ -398,8 +403,9 @@ impl AirflowActuator {
             None => Ok(()),
             Some(FailedTask { task_id, map_index, .. }) => {
                 let problem = format!(
-                    "Airflow would also rerun {task_id}[{map_index}] of run {run}, which failed \
-                     earlier; next: retry the tasks manually, or use Airflow 3.2 or later"
+                    "Airflow would also rerun {task_id}[{map_index}] of run {run}, a task instance \
+                         that failed earlier and is not part of this retry; next: retry the tasks manually, \
+                         or use Airflow 3.2 or later"
                 );
                 Err(ActuatorError::WrongAnswer { doing: doing.to_owned(), problem })
             }
@@ -474,7 +480,8 @@ struct AirflowTasksResponse {
 }
 
 impl AirflowTasksResponse {
-    /// Returns all tasks. Fails if there are more than `most`, or if the response is incomplete.
+    /// Returns the tasks in this Airflow response. Fails if Airflow counts more than `most` tasks, or if the
+    /// response omits some of them.
     fn into_all_tasks(self, doing: &str, most: u32) -> Result<Vec<FailedTask>, ActuatorError> {
         let Self { task_instances, total_entries: found } = self;
         let doing = || doing.to_owned();
@@ -483,7 +490,7 @@ impl AirflowTasksResponse {
         } else if found == task_instances.len() as u64 {
             Ok(task_instances)
         } else {
-            let problem = format!("the response reports {found} tasks but lists {}", task_instances.len());
+            let problem = format!("the response reports a total of {found} tasks, but its list contains {}", task_instances.len());
             Err(ActuatorError::WrongAnswer { doing: doing(), problem })
         }
     }

@@ -66,7 +66,7 @@ const MAX_FILE_BYTES: u64 = 64 * 1024;
 pub struct HttpFile {
     pub(super) timeout: Duration,
     pub(super) answer_bytes: usize,
-    /// Whether secrets may be sent to other machines over plain http://.
+    /// Whether to allow sending secrets to other machines over plain http://.
     pub(super) in_clear: bool,
     pub(super) secrets: BTreeMap<String, SecretSource>,
     pub(super) target: HttpTargetSpec,
@@ -75,8 +75,8 @@ pub struct HttpFile {
 /// The kind of target, the location of its state in a response, and the requests that read and set it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum HttpTargetSpec {
-    /// A slot count, number or choice. `word` is its placeholder, and `pointer` is the JSON pointer to its
-    /// value.
+    /// A target whose state is a slot count, a number or a named choice. `word` is the placeholder that
+    /// stands for the state in requests, and `pointer` is the JSON pointer to the state in a response.
     Value { word: Placeholder, pointer: String, read: RequestTemplate, set: RequestTemplate },
     /// A pause/resume switch. `paused` is the JSON pointer to its paused flag.
     Switch { paused: String, read: RequestTemplate, pause: RequestTemplate, resume: RequestTemplate },
@@ -96,14 +96,15 @@ pub(super) struct RequestTemplate {
 }
 
 impl RequestTemplate {
-    /// Returns whether this status means that the change was applied, by this request or an earlier one.
+    /// Returns whether this HTTP status means that the requested change has been applied, either by this
+    /// request or by an earlier one.
     pub(super) fn is_success(&self, status: StatusCode) -> bool {
         let expected =
             if self.expect.is_empty() { status.is_success() } else { self.expect.contains(&status) };
         expected || self.done.contains(&status)
     }
 
-    /// Returns whether this status means that an earlier request already applied the change.
+    /// Returns whether this HTTP status means that an earlier request already applied the requested change.
     pub(super) fn was_done_before(&self, status: StatusCode) -> bool {
         self.done.contains(&status)
     }
@@ -230,7 +231,7 @@ enum MethodText {
 struct HttpFileValidator<'a> {
     source: ConfigText<'a>,
     base_dir: &'a Path,
-    /// Whether secrets may be sent to other machines over plain http://.
+    /// Whether to allow sending secrets to other machines over plain http://.
     in_clear: bool,
     /// The values of the secrets. A secret can be an entire URL, so its value is needed to validate the URL.
     secrets: &'a BTreeMap<String, Secret>,
@@ -294,7 +295,7 @@ impl HttpFileText {
     }
 }
 
-/// The sections of the file that set a target's state.
+/// The sections of the `http` actuator's request file that define how to set a target's state.
 struct SetStateSections {
     set: Option<Spanned<RequestText>>,
     pause: Option<Spanned<RequestText>>,
@@ -424,7 +425,8 @@ impl HttpFileValidator<'_> {
         }
     }
 
-    /// Checks that the request uses one of these placeholders. Without one, it cannot set the state.
+    /// Checks that a request that sets the target's state uses at least one of the given placeholders.
+    /// Otherwise the request could not contain the new state.
     fn require_placeholder(
         &self,
         text: &Spanned<RequestText>,
@@ -438,7 +440,8 @@ impl HttpFileValidator<'_> {
             Ok(())
         } else {
             Err(self
-                .error(text.span(), format!("this request does not use {names}, so it cannot set the state")))
+                .error(text.span(), format!("this request does not use {names}, so it cannot set the state: add the placeholder to \
+                     the URL, a header or the body")))
         }
     }
 
@@ -493,7 +496,7 @@ impl HttpFileValidator<'_> {
         if let Some(twice) =
             text.done.iter().find(|code| text.expect.iter().any(|other| other.get_ref() == code.get_ref()))
         {
-            let message = format!("{} appears in both `expect` and `done`", twice.get_ref());
+            let message = format!("HTTP status {} appears in both `expect` and `done`; remove it from one of them", twice.get_ref());
             return Err(self.error(twice.span(), message));
         }
         let method = match text.method {

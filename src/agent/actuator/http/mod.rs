@@ -181,7 +181,8 @@ impl Actuator for HttpActuator {
         })?;
         let value = json.pointer(pointer).ok_or_else(|| {
             unexpected_response(format!(
-                "the response has no value at {pointer:?}: compare [state] with {}",
+                "the response has no value at {pointer:?}: compare the JSON pointer in [state] with \
+                     the response, which is {}",
                 response_excerpt(&answer, secrets.values())
             ))
         })?;

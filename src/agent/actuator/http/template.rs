@@ -20,7 +20,8 @@ pub(super) enum Placeholder {
     Choice,
     /// The policy that triggered the notification.
     Policy,
-    /// The time when the symptom started, formatted like 2026-01-31T12:00:00.000Z.
+    /// The start time of the symptom that triggered the notification, formatted like
+    /// 2026-01-31T12:00:00.000Z.
     Since,
     /// The series that the notification is about.
     Series,

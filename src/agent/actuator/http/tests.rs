@@ -420,7 +420,7 @@ async fn a_response_that_does_not_match_the_file_is_reported() {
         ("never", "did not answer within 50 ms"),
         ("echo", "403 Forbidden: (secret) may not do this at all; next:"),
         ("page", "the response is not JSON"),
-        (r#""token-1""#, r#"compare [state] with {"pool": "(secret)"}"#),
+        (r#""token-1""#, r#"compare the JSON pointer in [state] with the response, which is {"pool": "(secret)"}"#),
         (r#"{"slots":"token-1"}"#, r#""(secret)" at "/pool/slots" is not a number of slots"#),
         ("7", r#"has no value at "/pool/slots""#),
         (r#"{"slots":-1}"#, r#"-1 at "/pool/slots" is not a number of slots"#),

@@ -140,8 +140,8 @@ impl FeedCluster {
         }
     }
 
-    /// Waits for the receipt with this counter. Others are skipped, because each receipt reaches several
-    /// replicas.
+    /// Waits for the receipt whose counter is `counter`, and skips all other receipts. Earlier receipts can
+    /// arrive again, because the agent sends each one to several replicas.
     pub(super) async fn receipt_with_counter(&mut self, counter: u64) -> Receipt {
         loop {
             let receipt = self.next_receipt().await;

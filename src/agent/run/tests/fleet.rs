@@ -80,8 +80,8 @@ impl MockPools {
     }
 }
 
-/// A test cluster of two replicas, with two targets per shard. The second replica ignores the header that
-/// lists known head numbers, as released versions do.
+/// A test cluster of two replicas, with two targets per shard. Like replicas of earlier releases, the second
+/// replica ignores the request header in which an agent lists the head numbers that it already has.
 struct FleetTestCluster {
     dir: tempfile::TempDir,
     feed: watch::Sender<Arc<Feed>>,
@@ -354,7 +354,7 @@ async fn only_targets_with_the_agents_key_and_pinned_owner_are_served_even_after
         let site = FleetTestCluster::start().await;
         site.publish_roster(8, &[(0, "ours", true), (1, "ours", false)], has_digest);
         let mut agent = site.start_agent("state", Millis::from_secs(60));
-        agent.wait_for_events(1, "not served: this agent's key is not bound").await;
+        agent.wait_for_events(1, "not served by this agent: this agent's key is not bound").await;
         agent.wait_for_events(1, "receipt sent").await;
         agent
             .wait_for_events(
@@ -365,7 +365,7 @@ async fn only_targets_with_the_agents_key_and_pinned_owner_are_served_even_after
         agent.stop().await.expect("the agent exits cleanly");
         site.publish_roster(9, &[(0, "ours", true), (2, "theirs", true), (3, "ours", true)], has_digest);
         let mut agent = site.start_agent("state", LONG_STALE_AFTER);
-        agent.wait_for_events(1, "not served: it belongs to theirs").await;
+        agent.wait_for_events(1, "not served by this agent: it belongs to theirs").await;
         agent.wait_for_events(1, "applied plan").await;
         site.publish_roster(10, &[(3, "ours", true)], has_digest);
         agent.wait_for_events(1, "the target was removed").await;
@@ -387,7 +387,7 @@ async fn a_list_of_owners_and_agent_keys_that_does_not_match_the_head_grants_no_
     let asked = site.roster_request_count.subscribe().wait_for(|asked| *asked > 2).await.map(drop);
     asked.expect("the sender is alive");
     site.roster.send_replace(genuine);
-    agent.wait_for_events(1, "not served: this agent's key is not bound").await;
+    agent.wait_for_events(1, "not served by this agent: this agent's key is not bound").await;
     agent.stop().await.expect("the agent exits cleanly");
     assert_eq!(site.pools.0.borrow().sets, 0);
 }

@@ -118,8 +118,8 @@ fn the_series_that_started_a_symptom_must_be_measured_again() {
     }
 }
 
-/// The merged value of each series lies between honest values. However, without the faulty replica's report,
-/// too few reports show both series as high.
+/// Each series' merged value lies between values that honest replicas reported. Even so, too few replicas,
+/// apart from the faulty one, report that both series are high at the same time.
 #[test]
 fn a_combination_of_values_that_too_few_reports_contain_is_disputed() {
     let steps = [

@@ -10,8 +10,8 @@ use std::{env, fs, path::Path};
 use super::{CleanSamples, CleanSeries, Quantity, SeriesDetector, SeriesSample, detector, number};
 use quorate_tables::CsvTable;
 
-/// The series of Microsoft's Cloud Monitoring Dataset that are scored. Twelve others were used to choose
-/// constants.
+/// The held-out series of Microsoft's Cloud Monitoring Dataset on which detector accuracy is measured. Twelve
+/// other series were used to tune the detectors' constants.
 const HELD_OUT: [&str; 11] = [
     "application-crash-rate-1/app1-02.csv",
     "application-crash-rate-1/app1-04.csv",
@@ -28,7 +28,7 @@ const HELD_OUT: [&str; 11] = [
 
 struct LabelledSeries {
     samples: Vec<SeriesSample>,
-    /// The indexes of the first and the last sample of each event.
+    /// The indexes of the first and the last sample of each labelled anomaly.
     events: Vec<(usize, usize)>,
 }
 

@@ -115,7 +115,8 @@ impl fmt::Display for CommitteeSummary {
         } = self;
         writeln!(
             f,
-            "epoch {epoch}: {} replicas run {}; the quorum is {decide}, tolerating {may_fail} faulty",
+            "epoch {epoch}: {} replicas run {}; the quorum is {decide}, tolerating {may_fail} faulty \
+                 replica(s)",
             replicas.len(),
             protocol.name()
         )?;
@@ -135,7 +136,8 @@ impl fmt::Display for CommitteeSummary {
 pub(super) struct MembershipReport {
     #[serde(flatten)]
     pub(super) committee: CommitteeSummary,
-    /// The targets whose agents would be unable to follow the next root.
+    /// The targets whose agents have not identified themselves to any replica. Such agents might be too old
+    /// to switch to a new root.
     pub(super) unheard: Vec<TargetId>,
 }
 

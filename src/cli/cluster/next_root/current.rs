@@ -16,16 +16,16 @@ use quorate_api::{OutdatedAgents, client::ClusterTopology};
 use quorate_config::{GenesisDefaults, PolicyFile, ReplicaConfig};
 use quorate_documents::{root::VerifiedRoot, rules::Rules};
 
-/// Extra time for reading the current rules version, because a replica that is down can use up all of
-/// `--timeout`.
+/// The extra time allowed for fetching the cluster's current rules version. It is needed because earlier
+/// requests to a replica that is down can use up all of `--timeout`.
 const RULES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The current epoch, which a draft of the next root would replace.
 pub(super) struct CurrentEpoch {
     pub(super) root: VerifiedRoot,
     pub(super) around: ClusterTopology,
-    /// The current rules version. A first root does not record it, so it is unknown if no replica was
-    /// reached.
+    /// The cluster's current rules version. It is `None` if the cluster is still on its first root, which
+    /// does not record the version, and no replica could be queried.
     pub(super) rules: Option<u32>,
     /// The agents that are too old for the draft's rules. `None` if the draft needs no agent upgrade, or no
     /// replica was queried.

@@ -30,7 +30,8 @@ pub(super) fn check_rules(requested: u32, in_force: Option<u32>) -> anyhow::Resu
     let (oldest, newest) = (Rules::OLDEST.number(), Rules::NEWEST.number());
     anyhow::ensure!(
         Rules::from_number(requested).is_some(),
-        "rules {requested} are unknown: this version of quorate supports rules {oldest} to {newest}"
+        "rules version {requested} is unknown: this version of quorate supports rules {oldest} to \
+             {newest}"
     );
     let in_force = in_force.unwrap_or(oldest);
     anyhow::ensure!(
@@ -71,8 +72,8 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> 
     Ok(ExitCode::Done)
 }
 
-/// Returns a warning if the next root changes the number of owners but does not require the default number of
-/// owner signatures for that many owners.
+/// Returns a warning if the next root changes the number of owners, and its signature threshold differs from
+/// the default for the new number of owners.
 fn signature_threshold_warning(before: &Root, next: &Root) -> Option<String> {
     let (owners, needed) = (next.owners.len(), next.owner_threshold);
     let usual = Draft::default_threshold(owners);
@@ -101,10 +102,12 @@ struct RootProposal {
     /// The current rules version, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     rules_in_force: Option<u32>,
-    /// The newest rules version, if this root could upgrade to it but does not.
+    /// The newest supported rules version. Present only if the proposed root uses an older version and could
+    /// be upgraded.
     #[serde(skip_serializing_if = "Option::is_none")]
     newer_rules: Option<u32>,
-    /// The targets whose agents would be unable to follow the new root.
+    /// The targets whose agents have not identified themselves to any replica. Such agents might be too old
+    /// to switch to the new root.
     unheard: Vec<TargetId>,
     /// The active agents that are too old for the new root's rules. Set only if those rules need upgraded
     /// agents and the replicas were queried.
@@ -135,8 +138,8 @@ impl RootProposal {
         let newest = Rules::NEWEST.number();
         let newer_rules = (!next.standby && next.rules < Some(newest)).then_some(newest);
         changes.extend(next.standby.then(|| {
-            "standby root: takes effect only when the cluster-wide threat level recommends its \
-                     consensus protocol"
+            "standby root (signed in advance): takes effect only when the cluster-wide threat level \
+                 recommends the consensus protocol that this root specifies"
                 .to_owned()
         }));
         let begins_at = next.recovery.map(|recovery| recovery.height);
@@ -221,8 +224,8 @@ impl fmt::Display for RootProposal {
             writeln!(
                 f,
                 "epoch {} has lost its quorum: everything it committed after height {height} is lost, \
-                     and every target is on hold until an operator of its owner resumes it. Do not sign \
-                     this root while a quorum of that epoch is still running",
+                     and every target is on hold until an operator of the target's owner resumes it. Do not \
+                     sign this root while a quorum of that epoch is still running",
                 before.epoch
             )?;
         }
@@ -260,7 +263,8 @@ impl fmt::Display for RootProposal {
         if let Some(newer) = newer_rules {
             writeln!(
                 f,
-                "rules {newer} are available: upgrade all replicas and agents, then run `quorate cluster propose {file} --rules {newer}`"
+                "rules version {newer} is available: upgrade all replicas and agents, then run \
+                     `quorate cluster propose {file} --rules {newer}`"
             )?;
         }
         write!(f, "fingerprint: {fingerprint}")
@@ -282,7 +286,8 @@ fn write_outdated_agent_warnings(
     if !names.is_empty() {
         writeln!(
             f,
-            "warning: agents that are too old for rules {rules} are active for {}. Upgrade or stop them before you submit the root",
+            "warning: agents that are too old for rules {rules} are active for {}. Upgrade or stop \
+                 those agents before you submit the root",
             names.join(", ")
         )?;
     }
@@ -309,7 +314,7 @@ mod tests {
             check_rules(requested, in_force).expect("the upgrade is allowed");
         }
         for (requested, expected) in
-            [(1, "cannot return to rules 1"), (0, "are unknown"), (99, "are unknown")]
+            [(1, "cannot return to rules 1"), (0, "is unknown"), (99, "is unknown")]
         {
             let error = check_rules(requested, Some(2)).expect_err(expected).to_string();
             assert!(error.contains(expected), "{error}");

@@ -52,7 +52,7 @@ pub(super) async fn submit(
         if may_have_split {
             failure.with_hint(
                 "run `quorate status`: the replicas that closed the epoch may have adopted this root \
-                 without the others (docs/recovery.md)",
+                     while the other replicas have not (docs/recovery.md)",
             )
         } else {
             failure
@@ -91,8 +91,8 @@ async fn submit_standby_root(
     Ok(ExitCode::Done)
 }
 
-/// A buffer for the refusals that individual replicas return for a submitted root. They are printed only if
-/// the submission succeeds, because otherwise the error already lists them.
+/// A buffer for the errors with which individual replicas reject a submitted root. The errors are printed
+/// only if the submission succeeds overall, because a failed submission's error message already lists them.
 struct RefusalBuffer {
     held: Vec<(String, SubmitResponse)>,
     output: CliOutput,

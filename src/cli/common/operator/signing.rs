@@ -61,7 +61,8 @@ impl OperatorSession {
             }
             // A closed output must not cancel a stop.
             let _ = self.output.human_line(
-                "another request signed with this key was committed first; retrying with a higher counter",
+                "another request signed with this key was committed first; retrying with a higher \
+                     counter (the key's request sequence number)",
             );
             // Concurrent requests have different digests, which provides the jitter.
             tokio::time::sleep(backoff * u32::from(digest.as_bytes()[0]) / 256).await;
@@ -115,7 +116,7 @@ impl OperatorSession {
                 "the request has {bytes} bytes, but replicas accept at most {MAX_TARGET_CHANGE_BYTES}"
             );
             return Err(
-                Failure::refused(error).with_hint("change some of the targets first, and then the rest")
+                Failure::refused(error).with_hint("change some of the targets first, and then the rest in a second request")
             );
         }
         Ok((signed, envelope))
@@ -129,8 +130,8 @@ impl OperatorSession {
 /// telemetry.
 const CLOCK_TOLERANCE: Millis = Millis::from_secs(120);
 
-/// Returns the time from which a request's expiry is computed. This is the local time, unless it is far from
-/// the cluster's agreed time, which is then used instead.
+/// Returns the time from which a request's expiry is computed. It is normally the local time `wall`. If the
+/// local clock is far from the cluster's agreed time, it is `agreed` instead.
 fn request_time(agreed: UnixMillis, wall: UnixMillis, output: CliOutput) -> Result<UnixMillis, Failure> {
     let (ahead, behind) = (wall.since(agreed), agreed.since(wall));
     if agreed == UnixMillis::ZERO || ahead.max(behind) <= CLOCK_TOLERANCE {
@@ -175,8 +176,8 @@ mod tests {
     const STOP: OperatorAction =
         OperatorAction::Stop { targets: TargetSelection::All(AllTargets::All), mode: StopMode::Hold };
 
-    /// Submits a stop request to a mock replica that refuses it twice: once on receipt, and once in the fold.
-    /// Returns the request counter of each attempt.
+    /// Submits a stop request to a mock replica that refuses it twice: first on submission, and then in the
+    /// state machine after it is committed. Returns the request counter of each attempt.
     async fn commit_stop_with_refusals(
         why: &OperatorRefusal,
         counter: Option<u64>,

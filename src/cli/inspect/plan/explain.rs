@@ -72,7 +72,8 @@ pub(super) fn run(
     Ok(ExitCode::Done)
 }
 
-/// A summary of the control cycle: its window, reporters and evidence digest.
+/// A summary of one control cycle: its window, the replicas that reported that window, and the digest of its
+/// evidence bundle.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "cycle")]
 struct CycleExplanation {
@@ -85,8 +86,8 @@ struct CycleExplanation {
     reporters: Vec<String>,
     /// The replicas whose reports were logged but not counted, because they missed part of the window.
     partial: Vec<String>,
-    /// For each replica that missed data from some sources only, the sources for which its report was not
-    /// counted.
+    /// For each replica that missed data from only some sources, those sources. The replica's report was
+    /// ignored for them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     missed: BTreeMap<String, Vec<String>>,
     /// The findings that do not belong to any policy.
@@ -132,7 +133,7 @@ impl fmt::Display for CycleExplanation {
         writeln!(f, "  decided    {} (agreed time)", Utc(self.agreed_time))?;
         write!(f, "  reported   {}", self.reporters.join(" "))?;
         if !self.partial.is_empty() {
-            write!(f, "; incomplete and not counted: {}", self.partial.join(" "))?;
+            write!(f, "; replicas whose reports are incomplete and not counted: {}", self.partial.join(" "))?;
         }
         for (replica, sources) in &self.missed {
             write!(f, "; the report of {replica} is not counted for the sources {}", sources.join(", "))?;
@@ -281,7 +282,8 @@ impl fmt::Display for PlanExplanation {
     }
 }
 
-/// Formats each input of the policy with `say`. If there are several inputs, each is prefixed with its name.
+/// Formats each series that the policy reads, using the function `say`. If there are several, each is
+/// prefixed with its input name.
 fn describe_inputs(policy: &Policy, say: impl Fn(usize, &Indicator) -> String) -> String {
     let names: Vec<&str> = match &policy.condition {
         Condition::Expression { expression, .. } if expression.names().is_empty() => {
@@ -341,7 +343,7 @@ fn describe_expression_parts(
     for (index, (step, value)) in expression.steps().iter().zip(values).enumerate() {
         let holds = match value {
             StepValue::Condition(Truth::Every) => "holds",
-            StepValue::Condition(Truth::Some) => "holds for some of the possible values",
+            StepValue::Condition(Truth::Some) => "holds for only some of the values in the range of the reading",
             StepValue::Condition(Truth::None) => "does not hold",
             StepValue::Unknown(_) => "cannot be decided",
             StepValue::Number(_) => continue,
@@ -408,11 +410,11 @@ fn describe_condition(condition: &Condition) -> String {
         }
         Condition::Inactivity { after_milli_intervals } => {
             let (whole, thousandths) = (after_milli_intervals / 1000, after_milli_intervals % 1000);
-            format!("silent or not rising for {whole}.{thousandths:03} times the learned interval")
+            format!("silent or not rising for {whole}.{thousandths:03} times the series' usual interval")
         }
         Condition::Absence { after_milli_intervals } => {
             let (whole, thousandths) = (after_milli_intervals / 1000, after_milli_intervals % 1000);
-            format!("silent for {whole}.{thousandths:03} times the learned interval")
+            format!("silent for {whole}.{thousandths:03} times the series' usual sample interval")
         }
         Condition::Conservation { outflow, stock, tolerance, over } => format!(
             "the inflow minus the outflow {} must match the change in the stock {}, within \
@@ -425,8 +427,8 @@ fn describe_condition(condition: &Condition) -> String {
             let (milli, drain) = (capacity.utilization_milli, format_duration(capacity.drain));
             let (whole, thousandths) = (milli / 1000, milli % 1000);
             format!(
-                "enough slots for the load at a utilization of {whole}.{thousandths:03}, and to drain \
-                 the backlog within {drain}"
+                "enough slots for the load at a utilization of {whole}.{thousandths:03}, and enough to \
+                     drain the backlog within {drain}"
             )
         }
         Condition::Detection { detection, hold } => {
@@ -447,7 +449,8 @@ fn describe_condition(condition: &Condition) -> String {
 fn describe_detector(detection: &DetectorSpec) -> String {
     match detection {
         DetectorSpec::Novelty | DetectorSpec::Tuned { unusual: TunableDetector::Novelty, .. } => {
-            "unlike every earlier value, on its own or combined with the mean of the last 300 values"
+            "the value, or its combination with the mean of the last 300 values, is unlike any seen \
+                 before"
                 .to_owned()
         }
         // Rules 1 and 2 compute the expected value with different methods.
@@ -455,7 +458,7 @@ fn describe_detector(detection: &DetectorSpec) -> String {
         DetectorSpec::Outlier | DetectorSpec::Tuned { unusual: TunableDetector::Outlier, .. } => {
             "unusually far from its normal level, even for this time of day".to_owned()
         }
-        DetectorSpec::LevelShift => "its level has shifted".to_owned(),
+        DetectorSpec::LevelShift => "the level of the series has shifted".to_owned(),
         DetectorSpec::Frozen => "a value that usually changes is constant".to_owned(),
         DetectorSpec::BurnRate { objective, of } => {
             format!(
@@ -479,9 +482,9 @@ fn describe_reading(reading: &IndicatorReading) -> String {
         IndicatorReading::NoSamples { since: None, .. } => "no samples yet".to_owned(),
         IndicatorReading::NoSamples { since: Some(since), learned_interval_ms } => {
             let interval = format_duration(Millis::new(*learned_interval_ms));
-            format!("no samples since {}, the learned interval is {interval}", Utc(*since))
+            format!("no samples since {}, the usual sample interval is {interval}", Utc(*since))
         }
-        IndicatorReading::Unknown => "too few valid reports".to_owned(),
+        IndicatorReading::Unknown => "too few valid reports from replicas".to_owned(),
     }
 }
 
@@ -528,7 +531,7 @@ fn describe_history(state: &TargetState) -> String {
     };
     for (policy, record) in &state.records {
         let TrackRecord { better, worse, inconclusive, failures_in_a_row, told: reported } = record;
-        words += &format!("; plans by {policy}: {better} better, {worse} worse, {inconclusive} inconclusive");
+        words += &format!("; outcomes of plans by {policy}: {better} better, {worse} worse, {inconclusive} inconclusive");
         if *failures_in_a_row > 0 {
             words += &format!(", the last {failures_in_a_row} evaluated plans made things worse");
         }
@@ -538,12 +541,13 @@ fn describe_history(state: &TargetState) -> String {
     }
     for (policy, AdviceRecord { needless, regretted, unknown, .. }) in &state.advice {
         words += &format!(
-            "; shadow-mode plans of {policy}, not applied: {regretted} regretted (the symptom \
-                 persisted), {needless} needless (it ended by itself), {unknown} unknown"
+            "; outcomes of the unapplied shadow-mode plans of {policy}: {regretted} regretted (needed, \
+                 as the symptom persisted), {needless} needless (the symptom ended by itself), {unknown} \
+                 unknown"
         );
     }
     if let Some(failed) = &state.failed {
-        words += &format!("; the newest plan made things worse, and its rollback state is {}", failed.back);
+        words += &format!("; the newest plan made things worse, and a rollback would restore {}", failed.back);
     }
     words
 }

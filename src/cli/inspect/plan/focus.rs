@@ -12,7 +12,7 @@ use quorate_documents::{
 };
 use quorate_plan::{PlanningReport, PolicyDecision};
 
-/// A count of one template's instances that are omitted from the explanation.
+/// The number of instances of one policy template that a plan's explanation omits.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "instances")]
 pub(super) struct OmittedInstances {
@@ -63,7 +63,7 @@ impl fmt::Display for OmittedInstances {
         write!(
             f,
             "policy {policy}: {left_out} more instances are not shown, {quiet} of them without a \
-                 symptom; --target PATTERN shows them"
+                 symptom; use --target PATTERN to show the instances for specific targets"
         )
     }
 }

@@ -87,7 +87,7 @@ struct ReplayedPlan {
     desired: DesiredState,
     digest: Digest,
     evidence: Digest,
-    /// Whether the bytes were compared with a certified plan. If true, they were equal.
+    /// Whether the recomputed plan was compared with a certified plan. If true, their bytes were equal.
     compared: bool,
     /// The plan's exact bytes.
     body: String,

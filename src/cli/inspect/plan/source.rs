@@ -97,7 +97,7 @@ pub(super) struct LoadedBundle {
 }
 
 impl BundleSource {
-    /// Loads the bundle from the `--bundle` file if given, otherwise from the replica.
+    /// Loads the evidence bundle from the `--bundle` file if one is given, and otherwise from a replica.
     pub(super) fn get(self, plan: Option<&Path>) -> Result<LoadedBundle, Failure> {
         let Some(path) = &self.bundle else {
             let mut fetched = None;
@@ -176,7 +176,7 @@ pub(super) async fn fetch(source: &BundleSource) -> Result<LoadedBundle, Failure
     if Digest::of(&bytes) != plan.evidence {
         let reported =
             anyhow::anyhow!("{url} returned an evidence bundle that does not match the digest in the plan");
-        return Err(Failure::refused(reported).with_hint("query another replica, and investigate this one"));
+        return Err(Failure::refused(reported).with_hint("query another replica, and investigate the replica that returned this bundle"));
     }
     let bundle = EvidenceBundle::from_bytes(&bytes).map_err(Failure::refused)?;
     let certified = (meant.len() == 1).then(|| body.clone());

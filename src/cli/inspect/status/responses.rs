@@ -20,12 +20,13 @@ use quorate_api::{
 use quorate_runtime::{causes::with_causes, dependencies::DependencyStatus, http::client::HttpClient};
 use quorate_types::TargetId;
 
-/// The minimum time to wait for the remaining replicas after a majority has responded. A stalled replica must
-/// not block the output.
+/// The minimum time to wait for the status of the remaining replicas after a majority has responded. The wait
+/// is limited so that a stalled replica cannot block the output.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// The minimum time to wait while only a minority has responded. It is longer than [`GRACE`], so that one
-/// fast replica cannot cut off the others.
+/// The minimum time to wait for more status responses while only a minority of the replicas has responded. It
+/// is longer than the wait after a majority has responded, so that one fast replica cannot make the others
+/// time out.
 const MINORITY_GRACE: Duration = Duration::from_secs(20);
 
 pub(super) async fn fetch_all_statuses(
@@ -40,7 +41,7 @@ pub(super) async fn fetch_all_statuses(
         lines.push(ReplicaStatusResult {
             url: url.clone(),
             response: Err(
-                "timed out: still no response, although other replicas responded long ago".to_owned()
+                "timed out: still no response, although other replicas have already responded".to_owned()
             ),
         });
     }

@@ -92,8 +92,8 @@ impl fmt::Display for StatusTable<'_> {
     }
 }
 
-/// Writes the first [`MAX_LISTED`] lines of a section that can have lines for every target, then counts the
-/// rest.
+/// Writes the first [`MAX_LISTED`] lines of a per-target section of the status output, followed by the number
+/// of omitted lines.
 fn write_truncated(
     f: &mut fmt::Formatter<'_>,
     what: &str,
@@ -116,13 +116,13 @@ fn write_problems(f: &mut fmt::Formatter<'_>, status: &StatusSnapshot) -> fmt::R
         writeln!(f, "{} warns: {warning}", status.replica)?;
     }
     if let Some(detail) = &status.recovery_alarm {
-        writeln!(f, "alarm at {}: {detail}", status.replica)?;
+        writeln!(f, "alarm at replica {}: {detail}", status.replica)?;
     }
     for alarm in &status.alarms {
         let (kind, times) = (alarm.kind.as_str(), if alarm.count == 1 { "time" } else { "times" });
         writeln!(
             f,
-            "alarm at {}: {kind} caused by {}, raised {} {times}, most recently at {}: {}",
+            "alarm at replica {}: {kind} caused by {}, raised {} {times}, most recently at {}: {}",
             status.replica,
             alarm.replica,
             alarm.count,
@@ -152,8 +152,8 @@ fn write_expiries(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
     Ok(())
 }
 
-/// Writes each distinct newest checkpoint with the replicas that have it, and any permanent gaps in their
-/// databases.
+/// Writes the newest checkpoint of each replica, grouping replicas that have the same one. Also writes any
+/// permanent gaps in the replicas' databases.
 fn write_checkpoints(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let statuses = || lines.iter().filter_map(|line| line.response.as_ref().ok());
     let mut checkpoints: BTreeMap<(u64, String), Vec<&str>> = BTreeMap::new();
@@ -235,8 +235,8 @@ fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
     reported_by.iter().try_for_each(|(fact, replicas)| writeln!(f, "{fact}{}", only_suffix(replicas, lines)))
 }
 
-/// The maximum number of lines in a section. With more targets than this, only those that need attention are
-/// listed.
+/// The maximum number of lines in a section of the status output. If there are more targets than this, only
+/// those that need attention are listed.
 const MAX_LISTED: usize = 40;
 
 /// Writes each target's newest plan and mode, with the replicas that report them. Several lines for one
@@ -254,7 +254,7 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
         targets.retain(|(.., mode), (_, replicas)| {
             *mode != Mode::Act || !only_suffix(replicas, lines).is_empty()
         });
-        writeln!(f, "targets: {} active at all replicas; `-o jsonl` lists them", all - targets.len())?;
+        writeln!(f, "targets: {} are active according to all replicas; `-o jsonl` lists them", all - targets.len())?;
     }
     let mut targets = Vec::from_iter(targets);
     let mut unlisted: BTreeMap<Mode, usize> = BTreeMap::new();
@@ -349,8 +349,8 @@ fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
     Ok(())
 }
 
-/// Returns a suffix such as ` (only r0)`, or an empty string if `replicas` includes every replica that
-/// responded.
+/// Returns a suffix such as ` (only r0)` for a status line that only `replicas` report. Returns an empty
+/// string if `replicas` includes every replica that responded.
 fn only_suffix(replicas: &[&str], lines: &[ReplicaStatusResult]) -> String {
     let answered = lines.iter().filter(|line| line.response.is_ok()).count();
     if replicas.len() == answered { String::new() } else { format!(" (only {})", replicas.join(", ")) }
@@ -405,20 +405,21 @@ fn write_agents(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fm
             writeln!(
                 f,
                 "target {name}: another system or a person reset the target after each of {times} \
-                     consecutive plans; it gets no plan until `quorate resume --target {name}`"
+                     consecutive plans; the target gets no plan until you run `quorate resume --target \
+                     {name}`"
             )?;
         } else if let Some(until) = target.backoff_until_ms {
             writeln!(
                 f,
-                "target {name}: its last plan was not applied; it gets no plan until {}",
+                "target {name}: its last plan was not applied; the target gets no new plan until {}",
                 Utc(until)
             )?;
         }
         if let Some(since) = target.contradicted_since_ms {
             writeln!(
                 f,
-                "target {name}: its telemetry has contradicted its agent's reports since {}; planning \
-                 is paused",
+                "target {name}: its telemetry has contradicted the state that its agent reports since \
+                     {}; planning is paused",
                 Utc(since)
             )?;
         }
@@ -446,12 +447,12 @@ fn write_plan_outcomes(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]
         for AdviceStatus { policy, standing, needless, regretted, unknown } in &target.advice {
             write!(f, "shadow-mode plans of {policy} for {}: ", target.target)?;
             if let Some(PendingAdviceStatus { seq, from, to, .. }) = standing {
-                write!(f, "{from} -> {to} since cycle {seq}; ")?;
+                write!(f, "proposing {from} -> {to} since cycle {seq}; ")?;
             }
             writeln!(
                 f,
-                "not applied: {regretted} regretted (the symptom persisted), {needless} needless (it ended \
-                 by itself), {unknown} unknown"
+                "outcomes of unapplied plans: {regretted} regretted (needed, as the symptom \
+                     persisted), {needless} needless (the symptom ended by itself), {unknown} unknown"
             )?;
         }
     }

@@ -31,7 +31,7 @@ use quorate_types::Millis;
 /// The maximum number of series listed per policy instance. An Airflow DAG has one series for each of its
 /// tasks.
 const MAX_SERIES_LISTED: usize = 20;
-/// The maximum number of targets for which the reason for missing series is printed.
+/// The maximum number of targets for which the policy check explains why a selector matches no series.
 const MAX_REASONS_LISTED: usize = 10;
 
 /// Check a policy file
@@ -174,8 +174,9 @@ fn bucket_warning(
     Some(format!("policy {name}: {why}"))
 }
 
-/// Returns warnings for targets whose `seen` selector matches no series. Only the first few include a reason,
-/// because finding it scans all series.
+/// Returns a warning for each target whose `seen` selector, which selects the series that report its actual
+/// state, matches no series. Only the first few warnings include a reason, because finding one scans all
+/// series.
 fn unmatched_seen_warnings(file: &PolicyFile, known: &ReportedSeriesIndex<'_>) -> Vec<String> {
     let mut targets = file.seen_selectors().filter(|(_, selectors)| known.has_unmatched_selector(*selectors));
     let mut reported = Vec::new();
@@ -183,7 +184,7 @@ fn unmatched_seen_warnings(file: &PolicyFile, known: &ReportedSeriesIndex<'_>) -
         reported.extend(unmatched_selector_warnings(&format!("`seen` of target {target}"), selectors, known));
     }
     let more = format_truncated_names(targets.map(|(target, _)| target));
-    reported.extend((!more.is_empty()).then(|| format!("`seen` also selects nothing for {more}")));
+    reported.extend((!more.is_empty()).then(|| format!("`seen` also matches no series for these targets: {more}")));
     reported
 }
 
@@ -275,20 +276,20 @@ fn missing_statistic_warnings(
         let (name, statistic) = (&selector.name, statistic.as_str());
         let lacks = !has.is_empty() && !has.contains(statistic);
         let has = has.into_iter().collect::<Vec<_>>().join(", ");
-        lacks.then(|| format!("{what} reads `{statistic}` of {name}, which has only {has}"))
+        lacks.then(|| format!("{what} reads `{statistic}` of {name}, but that series has only these statistics: {has}"))
     })
 }
 
-/// Returns a warning if the samples are too far apart for the policy's hold time, or make its detector slow
-/// to learn.
+/// Returns a warning if the samples of a policy's series are further apart than its `for` duration, or so far
+/// apart that its detector needs more than an hour to learn.
 fn sample_interval_warning(what: &str, policy: &Policy, known: &ReportedSeriesIndex<'_>) -> Option<String> {
     let selector = &policy.indicator.selector;
     let apart = known.matching_series(selector).filter_map(|posted| posted.apart).min()?;
     let (name, seconds) = (&selector.name, apart.as_millis() / 1000);
     match &policy.condition {
         Condition::Threshold { hold, .. } if (Millis::new(1)..apart).contains(hold) => Some(format!(
-            "{what} acts after {seconds} s, regardless of `for`: it needs a second sample, and samples \
-             of {name} arrive {seconds} s apart"
+            "{what} acts after {seconds} s, regardless of `for`: the policy needs a second sample to \
+                 confirm the condition, and samples of {name} arrive {seconds} s apart"
         )),
         Condition::Detection { detection, .. } if detection.fires_on_single_value() => {
             let samples = if matches!(**detection, DetectorSpec::LevelShift) {
@@ -454,10 +455,10 @@ mod tests {
         let policy = finding_policy("waiting");
         let rows: [(&[&str], &[&str]); 4] = [
             (&["last", "max", "mean", "min"], &[]),
-            (&["increase"], &["it reads `last` of queue, which has only increase"]),
+            (&["increase"], &["it reads `last` of queue, but that series has only these statistics: increase"]),
             // A distribution without values has no known statistics yet.
             (&[], &[]),
-            (&["increase", "mean"], &["it reads `last` of queue, which has only increase, mean"]),
+            (&["increase", "mean"], &["it reads `last` of queue, but that series has only these statistics: increase, mean"]),
         ];
         for (statistics, expected) in rows {
             let series = [queue_series(statistics)];

@@ -22,8 +22,8 @@ const SHOWN_CHANGES: usize = 8;
 pub(super) struct Ranking {
     #[serde(flatten)]
     overview: ConductOverview,
-    /// The peers that each replica currently reports as disconnected. Without a quorum the agreed state
-    /// cannot advance, so only this field stays up to date.
+    /// The peers that each replica currently reports as disconnected. This field stays up to date even
+    /// without a quorum, unlike the fields that come from the replicated state.
     links: Reachability,
 }
 
@@ -95,12 +95,12 @@ impl fmt::Display for Ranking {
         }
         standby.iter().try_for_each(|root| writeln!(f, "{root}"))?;
         write_connectivity(f, reach)?;
-        self.links.problems().iter().try_for_each(|failure| writeln!(f, "current connections: {failure}"))?;
+        self.links.problems().iter().try_for_each(|failure| writeln!(f, "current connection problem: {failure}"))?;
         if let Some(record) = drill.as_ref().filter(|record| record.end.is_none()) {
             writeln!(f, "drill in progress: {}", record.drill)?;
         }
         for OpenMotion { motion, signed_for, missing } in motions {
-            writeln!(f, "votes from {}, {missing} more needed: {motion}", comma_separated(signed_for))?;
+            writeln!(f, "open vote, signed by operators of {}, {missing} more needed: {motion}", comma_separated(signed_for))?;
         }
         write!(f, "settings: {settings}")
     }
@@ -178,12 +178,12 @@ impl fmt::Display for CaseReport<'_> {
             "{replica} of epoch {epoch}, run by {owner}, has a standing of {standing}\n  key {keyid}"
         )?;
         for noted in patterns {
-            writeln!(f, "pattern: {noted}, since {}", Utc(noted.since_ms))?;
+            writeln!(f, "suspicious pattern: {noted}, since {}", Utc(noted.since_ms))?;
         }
         for LoggedOffence { kind, epoch, about, digest, at_ms } in offences {
             writeln!(
                 f,
-                "proven: {}, {about} of epoch {epoch}, logged at {}\n  evidence {digest}",
+                "proven misbehaviour: {}, {about} of epoch {epoch}, logged at {}\n  evidence {digest}",
                 kind.as_str(),
                 Utc(*at_ms)
             )?;
@@ -195,8 +195,8 @@ impl fmt::Display for CaseReport<'_> {
             let left = Millis::from_secs(quarantine_left_ms.as_millis().div_ceil(60_000) * 60);
             writeln!(
                 f,
-                "  quarantine number {quarantines} ends in {}, or in half that time if the replica \
-                     votes correctly",
+                "  this replica's quarantine (number {quarantines}) ends in {}, or in half that time \
+                     if the replica votes correctly",
                 format_duration(left)
             )?;
         }

@@ -15,16 +15,17 @@ use quorate_agent::actuator::{Secret, percent_encoded, response_excerpt};
 use quorate_config::{DiscoveredState, EngineListing, MetricLabel};
 use quorate_runtime::http::client::{HttpClient, ResponseLimits};
 
-/// The request limits. They are generous because a page of Deployments includes all their pod templates.
+/// The limits on a response from an engine's API. They are generous because a page of Kubernetes Deployments
+/// includes all their pod templates.
 const REQUEST_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(60), body_bytes: 64 * 1024 * 1024 };
-/// The page size, which is Airflow's default maximum.
+/// The number of items requested per page from an engine's API. It equals Airflow's default maximum.
 const PAGE_SIZE: usize = 100;
 /// The page limit, which guards against endless pagination. It allows far more targets than one cluster
 /// supports.
 const MAX_PAGES: usize = 1000;
 
-const LIST_CHANGED_MESSAGE: &str = "the list changed while it was read; run the command again";
+const LIST_CHANGED_MESSAGE: &str = "the engine's list of resources changed while it was read; run the command again";
 const DAGSTER_POOLS: &str = "{ instance { concurrencyLimits { concurrencyKey limit } } }";
 
 /// The `pool_name` label, which holds an Airflow pool's name as it appears in metrics. Most pools do not need
@@ -222,13 +223,13 @@ impl EngineClient {
     }
 }
 
-/// Returns the state of a DAG, or `None` if it is gone.
+/// Returns the state of an Airflow DAG, or `None` if its file no longer exists.
 fn dag_state(dag: &Value) -> Option<DiscoveredState> {
     // Airflow calls a DAG stale when its file is gone, but also while that file has an error.
     Some(match ["is_stale", "has_import_errors", "is_paused"].map(|flag| dag[flag].as_bool()) {
         [Some(true), Some(false), _] => return None,
         [Some(true), Some(true), _] => {
-            DiscoveredState::Unfit("not added, because Airflow cannot import its file")
+            DiscoveredState::Unfit("not added, because Airflow cannot import the DAG's file")
         }
         [Some(false), _, Some(true)] => DiscoveredState::Paused,
         [Some(false), _, Some(false)] => DiscoveredState::Running,
@@ -243,7 +244,7 @@ fn airflow_metric_name(name: &str) -> String {
 }
 
 fn too_many_pages_error() -> anyhow::Error {
-    anyhow::anyhow!("the list does not end after {MAX_PAGES} pages")
+    anyhow::anyhow!("the engine's list of resources does not end after {MAX_PAGES} pages")
 }
 
 /// Deserializes the value at a JSON pointer.
@@ -264,7 +265,7 @@ fn extract_pools(items: &[Value], labels: &[&str], slots: &str) -> anyhow::Resul
             None if size
                 .is_some_and(|size| size.is_null() || size.as_i64().is_some_and(i64::is_negative)) =>
             {
-                DiscoveredState::Unfit("not added, because it has no limit; set one in the engine")
+                DiscoveredState::Unfit("not added, because it has no limit; set a concurrency limit for it in the engine")
             }
             None => DiscoveredState::Unfit(
                 "not added, because its size is missing or not a whole number up to 4294967295",

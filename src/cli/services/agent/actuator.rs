@@ -120,7 +120,7 @@ struct AirflowArguments {
     airflow_timeout: u64,
 }
 
-/// Flags of the worker pool
+/// Flags of the worker-pool actuator
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "With --actuator worker-pool")]
 struct PoolArguments {
@@ -163,7 +163,7 @@ impl ActuatorArguments {
                 let file = HttpFile::read(&path).map_err(Failure::configuration)?;
                 if let Some(label) = file.labels().next() {
                     let error = anyhow::anyhow!(
-                        "{}: {{target.{label}}} has a value only with --config",
+                        "{}: {{target.{label}}} has a value only when the agent runs with --config",
                         path.display()
                     );
                     return Err(Failure::configuration(error));

@@ -61,7 +61,8 @@ pub(super) fn run(arguments: &AgentClearArgs, output: CliOutput) -> Result<ExitC
     let check = |kept: Option<&Equivocation>| {
         let found = match kept.map(Equivocation::digest) {
             Some(kept) if kept == *contradiction => return Ok(()),
-            Some(kept) => format!("it stopped because of a different contradiction, {kept}"),
+            Some(kept) => format!("it stopped because of a different contradiction (pair of conflicting signed documents), \
+                 {kept}"),
             None => "the agent is not halted, so there is nothing to clear".to_owned(),
         };
         Err(Failure::refused(anyhow::anyhow!(
@@ -93,7 +94,7 @@ struct ContradictionClearedEvent {
 impl fmt::Display for ContradictionClearedEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { contradiction, state_dir } = self;
-        write!(f, "cleared {contradiction}; both documents stay in {}", state_dir.display())
+        write!(f, "cleared {contradiction}; the two conflicting documents stay in {}", state_dir.display())
     }
 }
 

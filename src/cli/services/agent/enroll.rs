@@ -48,7 +48,7 @@ pub(super) struct AgentEnrollArgs {
     targets: Vec<TargetPattern>,
     #[command(flatten)]
     what: KeyChangeArgs,
-    /// ID of the bound key that the new key replaces
+    /// ID of the target's current agent key, which the new key replaces
     #[arg(long, value_name = "KEYID", requires = "agent_key")]
     replaces: Option<KeyId>,
     #[command(flatten)]
@@ -61,7 +61,7 @@ struct KeyChangeArgs {
     /// The agent's public key: 64 hexadecimal characters, or the file that `quorate key new` wrote
     #[arg(long, value_name = "HEX|FILE")]
     agent_key: Option<String>,
-    /// Unbind the key with this identifier instead
+    /// Remove the agent key with this ID from the targets, instead of binding a new key
     #[arg(long, value_name = "KEYID")]
     unbind: Option<KeyId>,
 }
@@ -122,8 +122,8 @@ impl AgentKeyChange {
         }
     }
 
-    /// Builds the requests for the matching targets whose keys need to change. Rules version 1 needs one
-    /// request per target.
+    /// Builds the operator requests that bind or unbind the agent key, for the matching targets that need the
+    /// change. Under rules version 1, each target needs a separate request.
     fn into_requests(
         self,
         patterns: &[TargetPattern],
@@ -138,7 +138,7 @@ impl AgentKeyChange {
         bound.retain(|target, _| patterns.iter().any(|pattern| pattern.matches(target)));
         let Self { bind, unbind } = self;
         let new = bind.map(|key| Digest::of(key.as_bytes()));
-        anyhow::ensure!(new != unbind, "a key cannot replace itself");
+        anyhow::ensure!(new != unbind, "a key cannot replace itself: the old and the new key are the same");
         // A mistyped identifier must not look as if a stolen key had been unbound.
         if let Some(keyid) = unbind.filter(|keyid| !bound.values().flatten().any(|key| key == keyid)) {
             anyhow::bail!("no key with keyid {keyid} is bound to any of these targets");

@@ -209,7 +209,7 @@ impl AgentRunArgs {
     /// Resolves the agent's settings. Flags take precedence over the configuration file.
     fn settings(&self, file: &AgentFile) -> Result<FleetSettings, Failure> {
         let path = |flag: &Option<PathBuf>, key: &Option<PathBuf>, names: &str| {
-            let missing = || Failure::configuration(anyhow::anyhow!("give {names} in the agent's file"));
+            let missing = || Failure::configuration(anyhow::anyhow!("give {names} in the agent's config file"));
             flag.as_ref().or(key.as_ref()).cloned().ok_or_else(missing)
         };
         let root = read_root(&path(&self.root, &file.root_file, "--root, or `root_file`")?)?;
@@ -281,8 +281,9 @@ async fn serve(
 fn agent_failure(error: AgentError) -> Failure {
     match error {
         AgentError::Equivocation { .. } => Failure::refused(error).with_hint(
-            "more replicas have signed conflicting documents than the committee tolerates; show both \
-             documents to the owners, and see `quorate agent clear --help` for how to continue",
+            "more replicas have signed conflicting documents than the committee tolerates; show the \
+                 two saved documents to the owners, and see `quorate agent clear --help` for how to \
+                 continue",
         ),
         AgentError::State(error) => state_failure(error),
         AgentError::Envelopes { .. } => Failure::failed(error),

@@ -27,7 +27,7 @@ pub(super) struct DevEventPrinter {
     output: CliOutput,
     events: File,
     printed: BTreeSet<String>,
-    /// The reason for being idle that the multi-target agent reported most recently.
+    /// The most recent reason that the multi-target agent gave for being idle.
     idle: Option<String>,
 }
 

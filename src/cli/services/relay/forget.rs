@@ -18,8 +18,8 @@ const MAX_MESSAGE: usize = 200;
 const REQUEST_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(10), body_bytes: 1024 * 1024 };
 
-/// Sends the request to every replica. Fails if any replica does not accept it, or if no replica was waiting
-/// for the relay.
+/// Asks every replica to stop waiting for a relay that is permanently gone. Fails if any replica rejects the
+/// request, or if no replica was waiting for that relay.
 pub(super) async fn run(
     relay: &str,
     replicas: &[RelayDestination],
@@ -40,13 +40,14 @@ pub(super) async fn run(
     if !errors.is_empty() {
         let error = anyhow::anyhow!("some replicas did not accept the request: {}", errors.join("; "));
         return Err(Failure::failed(error).with_hint(
-            "check that they run this version and accept the relay's token, then run the command again",
+            "check that those replicas run this version of quorate and accept the relay's token, then \
+                 run the command again",
         ));
     }
     if !was_known {
         let error = anyhow::anyhow!(
-            "no replica waits for relay {relay:?} (if you pass a token, only the sources that the \
-                 token allows are checked)"
+            "no replica waits for data from relay {relay:?} (if you pass a token, only the sources \
+                 that the token allows are checked)"
         );
         return Err(Failure::failed(error)
             .with_hint("`quorate status` shows the identifier of each relay that is down"));
@@ -84,11 +85,11 @@ impl fmt::Display for RelayForgottenEvent<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { replica, relay, forgotten: ForgetRelayResponse { sources } } = self;
         if sources.is_empty() {
-            write!(f, "{replica}: was not waiting for relay {relay}")
+            write!(f, "{replica}: was not waiting for data from relay {relay}")
         } else {
             write!(
                 f,
-                "{replica}: no longer waits for relay {relay}, which forwarded the sources {}",
+                "{replica}: no longer waits for data from relay {relay}, which forwarded the sources {}",
                 format_truncated_names(sources)
             )
         }

@@ -98,8 +98,8 @@ impl fmt::Display for ScoringSummary {
         if (rows - empty) as u64 <= *learned_from {
             write!(
                 f,
-                "\n  too short: the detector trains on the first {learned_from} samples and reports no \
-                 findings in them"
+                "\n  the recording is too short: the detector trains on the first {learned_from} \
+                     samples and reports no findings in them"
             )?;
         }
         if *empty > 0 {

@@ -16,13 +16,13 @@ pub(super) struct RowCounts {
     pub(super) rows: usize,
     /// The number of rows without a value.
     pub(super) empty: usize,
-    /// The number of rows that are older than an earlier row. Samples are processed in row order, so these
-    /// get the newest timestamp seen so far.
+    /// The number of rows whose timestamp is older than that of an earlier row. Such a row is given the
+    /// newest timestamp seen so far, because samples are processed in row order.
     pub(super) older: usize,
 }
 
-/// Calls `each` with every row's original timestamp text and its sample, if it has a value. On error, the
-/// caller must discard the rows it has received.
+/// Parses a CSV recording, and calls `each` with every row's original timestamp text and its sample (`None`
+/// if the row has no value). On error, the caller must discard the rows that it has received.
 pub(super) fn read(
     bytes: &[u8],
     mut each: impl FnMut(&str, Option<SeriesSample>),

@@ -49,7 +49,7 @@ pub(super) fn run(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode
     series_table::read(&bytes, |_, sample| samples.extend(sample)).map_err(|error| {
         Failure::failed(anyhow::Error::new(error).context(arguments.input.display().to_string()))
     })?;
-    output.human_line("detector     sensitivity  alarms     a day  since")?;
+    output.human_line("detector     sensitivity  alarms   per day  alarm start times")?;
     for method in [DetectionMethod::Novelty, DetectionMethod::Outlier, DetectionMethod::LevelShift] {
         for sensitivity in Sensitivity::VARIANTS {
             if method == DetectionMethod::LevelShift && *sensitivity != Sensitivity::Normal {

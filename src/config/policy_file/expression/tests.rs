@@ -61,7 +61,7 @@ fn errors_are_reported_at_their_byte_offset() {
         ("backlog > 1 && ", 15, "Syntax error"),
         ("backlog > 1 &&& done > 1", 14, "Syntax error"),
         ("backlog > 'a'", 10, "text is allowed only in found"),
-        ("backlog > 1 && found(silent)", 15, "found takes the name of one policy, in quotes"),
+        ("backlog > 1 && found(silent)", 15, "found() takes the name of one policy, in quotes"),
         ("backlog > 1 && fuond('x')", 15, "there is no function fuond; did you mean found?"),
         ("backlog % 2 == 1", 8, ", and nothing else"),
         ("backlog in [1, 2]", 8, ", and nothing else"),
@@ -85,7 +85,7 @@ fn errors_are_reported_at_their_byte_offset() {
     assert_eq!(wrong, Vec::<String>::new());
 }
 
-/// Uses texts of the maximum length, including every kind of nesting that needs no parentheses.
+/// Parses expressions of the maximum length, including every kind of nesting that needs no parentheses.
 #[test]
 fn no_text_is_too_deep_for_the_parser() {
     let rows = [

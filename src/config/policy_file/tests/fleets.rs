@@ -127,7 +127,7 @@ fn errors_include_target_names_and_counts() {
         (
             "add_slots = 2",
             "add_slots = 2, witness = 'keeps-failing'",
-            "keeps-failing, which does not cover these targets",
+            "keeps-failing, whose `for_each` does not include these targets",
         ),
         ("until = 1 ", "until = 1, over = '1h' ", "`over` sums events"),
         ("\"30m\"", "'0s'", "`over` must be more than 0"),
@@ -146,7 +146,8 @@ fn the_number_of_template_instances_is_limited() {
     let templates: String =
         (0..=MAX_INSTANCES / 500).map(|n| EXAMPLE.replace("keeps", &format!("p{n}"))).collect();
     let error = PolicyFile::parse("f", &(policy_text_with_dags(500) + &templates)).expect_err("too many");
-    assert_eq!(error.message(), "too many instances of policies: 20500, but at most 20000 are allowed");
+    assert_eq!(error.message(), "too many instances of policies (`for_each` creates one per target): 20500, but at most 20000 are \
+         allowed");
 }
 
 #[test]
@@ -161,7 +162,7 @@ fn warnings_include_target_names_and_counts() {
         ),
         (EXAMPLE.to_owned(), "no instances and does nothing: the file has no targets"),
         (with("dag/*", "dags/*"), "airflow/dags/* matches none of the 10 targets (airflow/dag/d0, "),
-        (with("*\" }", "*\", except = ['*'] }"), "`except` excludes all 10 targets that it matches"),
+        (with("*\" }", "*\", except = ['*'] }"), "`except` excludes all 10 targets that the `for_each` pattern matches"),
         (with("*\" }", "*\", except = ['d1', '*/d2'] }"), "match none of its targets: d1;"),
         (
             with("{target.dag_id}", "{dag_id}"),

@@ -42,7 +42,7 @@ fn any_direction() -> impl Strategy<Value = DirectionLimits> {
     )
 }
 
-/// Returns the subset of the controls that is valid with this change.
+/// Returns the policy settings in `controls` that are valid for the action `change`.
 fn controls_valid_for(controls: PolicyControls, change: ActionKind) -> PolicyControls {
     match change {
         ActionKind::AddSlots(slots) => {

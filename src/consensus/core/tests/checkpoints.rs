@@ -19,7 +19,8 @@ fn state(text: &str) -> SnapshotId {
     StateSnapshot::from_bytes(text.as_bytes()).expect("the size is within the limit").id()
 }
 
-/// Returns the input that reports a state from an application that has never loaded a checkpoint.
+/// Returns the input with which an application reports its state at `height`. The application has never
+/// loaded a checkpoint.
 fn state_report_at(height: Height, text: &str) -> Input {
     Input::StateAt { height, snapshot: state(text), installed: Height::ZERO }
 }
@@ -397,8 +398,8 @@ fn two_checkpoint_intervals_must_exceed_the_lag_of_a_slow_application() {
     }
 }
 
-/// Tests rule CONS-K3. Segments before a checkpoint record get deleted, so a block stored only there must be
-/// persisted again before it is used.
+/// Tests rule CONS-K3. Journal segments before a checkpoint record get deleted, so a block that is stored
+/// only in those segments must be persisted again before it is used.
 #[test]
 fn a_block_missing_from_the_newest_checkpoint_record_is_persisted_again() {
     let mut cluster = cluster();

@@ -24,8 +24,8 @@ fn next_committee(replicas: u16, origin: EpochOrigin) -> Arc<Committee> {
     Arc::new(committee.with_origin(origin))
 }
 
-/// Returns four replicas whose epoch ended at height 3, which is not a regular checkpoint height, and the
-/// origin of the next epoch.
+/// Returns four replicas whose epoch ended at height 3, which is not a regular checkpoint height. Also
+/// returns the height and state from which the next epoch starts.
 fn cluster_at_epoch_end(state: &StateSnapshot) -> (InMemoryCoreCluster, EpochOrigin) {
     let mut cluster = InMemoryCoreCluster::new(4);
     for number in 0..4 {

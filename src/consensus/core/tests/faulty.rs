@@ -44,7 +44,8 @@ fn cluster_after_silent_leader() -> InMemoryCoreCluster {
     cluster
 }
 
-/// Tests when a leader that failed to propose in its turn is no longer marked as silent (rule HS-P5).
+/// Tests which messages clear the "silent" status of a leader that failed to propose in its turn (rule
+/// HS-P5).
 #[test]
 fn a_leader_stays_silent_until_a_proposal_or_certificate_of_its_current_view_arrives() {
     let certified = |view| {
@@ -104,7 +105,8 @@ fn a_stale_timeout_is_answered_without_being_verified() {
     }
 }
 
-/// Checks that HS-P6 does not skip a stale timeout whose certificate reveals a lost journal (rule CONS-R2).
+/// Checks that a timeout for a past view, which is normally not verified (rule HS-P6), is still processed if
+/// its certificate shows that this replica's journal was lost (rule CONS-R2).
 #[test]
 fn a_timeout_for_a_past_view_still_reveals_a_lost_journal() {
     let committee = committee(4);

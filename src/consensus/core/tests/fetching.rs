@@ -150,8 +150,8 @@ fn a_response_without_new_blocks_does_not_trigger_an_immediate_request() {
     assert!(next.len() == 1 && next[0].0 != second, "the next signer is asked: {next:?}");
 }
 
-/// Covers peers that fit only one block in a response, when the replica already has the first uncommitted
-/// block.
+/// Tests the case in which a peer's fetch response has space for only one block, and the requesting replica
+/// already has the first uncommitted block.
 #[test]
 fn a_fetch_continues_above_a_known_uncommitted_block() {
     let mut cluster = InMemoryCoreCluster::new(4);

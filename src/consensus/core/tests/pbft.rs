@@ -50,8 +50,8 @@ fn the_primary_pipelines_proposals_up_to_the_high_watermark() {
     );
 }
 
-/// Tests rule PBFT-V5. Only replica 0 sees the first block decided. Replica 0 and the primary are then
-/// disconnected.
+/// Tests that a view change preserves a decided block (rule PBFT-V5). Only replica 0 sees the first block
+/// decided, and then it and the primary are disconnected.
 #[test]
 fn a_block_decided_at_one_replica_is_also_decided_in_the_next_view() {
     let mut cluster = InMemoryCoreCluster::with_protocol(Protocol::Pbft, 7);
@@ -306,8 +306,8 @@ fn a_large_command_is_committed_once_the_network_can_deliver_it() {
     assert_eq!(cluster.cores[0].pending_commands(), 0);
 }
 
-/// Tests rule PBFT-V6. The primary fills blocks with its own commands, and in each step includes only one in
-/// ten from each other submitter.
+/// Tests that an unfair primary is replaced (rule PBFT-V6). The primary fills blocks with its own commands,
+/// and in each step includes only one in ten of each other submitter's commands.
 #[test]
 fn a_primary_that_throttles_other_submitters_is_replaced() {
     let mut cluster = cluster();

@@ -40,7 +40,8 @@ fn cluster_with_late_replica() -> (InMemoryCoreCluster, Height) {
     (cluster, height)
 }
 
-/// Returns the input that reports a state from an application that has loaded every installed checkpoint.
+/// Returns the input with which an application reports its state. The application has loaded every checkpoint
+/// that consensus has installed so far.
 fn state_report(
     cluster: &InMemoryCoreCluster,
     index: u16,

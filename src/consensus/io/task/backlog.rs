@@ -13,8 +13,8 @@ use quorate_consensus::{
 };
 use quorate_types::ReplicaIndex;
 
-/// The maximum number of queued endorsements per peer. It matches the burst that a link can send when one
-/// cycle produces plans for a whole fleet.
+/// The maximum number of queued endorsements (signatures on documents) per peer. It is large enough for the
+/// burst that a peer sends when one control cycle produces a plan for every target.
 const MAX_WAITING_ENDORSEMENTS: usize = 8_192;
 
 /// The maximum number of endorsements that may be delivered ahead of one earlier queued event. Verifying that

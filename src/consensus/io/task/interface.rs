@@ -13,12 +13,12 @@ use quorate_consensus::{
 };
 use quorate_types::{ConductCounts, Evidence, Height, ReplicaIndex, View};
 
-/// The capacity of the request channel: large enough for a burst from a client, and small enough to apply
-/// backpressure early.
+/// The capacity of the channel for requests to the consensus task: large enough for a burst from a client,
+/// and small enough to apply backpressure early.
 const REQUEST_QUEUE: usize = 1_024;
 
-/// The capacity of the event channel. The task keeps further events in its backlog, where they count towards
-/// the limit of rule CONS-L1.
+/// The capacity of the channel for events to the application. The consensus task keeps further events in a
+/// backlog, and stops reading peer messages when that backlog is full (rule CONS-L1).
 const EVENT_QUEUE: usize = 8;
 
 /// A request from the application to the consensus task.
@@ -58,8 +58,9 @@ pub enum ConsensusRequest {
         /// The endorsements that the peer may have missed.
         endorsements: Vec<Endorsement>,
     },
-    /// Provides the application's state for a checkpoint, with a copy of the application's journal records
-    /// (notes) that it still needs. Earlier notes are discarded once the checkpoint is stable.
+    /// Provides the application's state for a checkpoint, with a copy of those of its own journal records
+    /// that it still needs. The application's earlier journal records are discarded once the checkpoint is
+    /// stable.
     Checkpoint {
         /// The checkpoint's height, a multiple of
         /// [`Config::checkpoint_interval`](quorate_consensus::Config::checkpoint_interval).
@@ -154,7 +155,8 @@ pub struct ConsensusStatus {
     pub without_room: u64,
     /// The newest view in which this replica signed anything, according to the synced part of the journal.
     pub signed: View,
-    /// The newest height that this replica signed in the view `signed`. Only PBFT uses it.
+    /// The highest block height for which this replica signed a message in the view given by the `signed`
+    /// field. Only PBFT uses it.
     pub signed_height: Height,
     /// The height that is being fetched, while this replica is behind.
     pub fetching: Option<Height>,

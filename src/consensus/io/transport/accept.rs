@@ -123,8 +123,8 @@ struct InboundConnection {
 }
 
 impl InboundConnection {
-    /// Performs the TLS handshake and the hello exchange. Returns the connection and the result of checking
-    /// the peer's hello, or `None` for a probe.
+    /// Performs the TLS handshake and exchanges hello frames. Returns the connection and the result of
+    /// checking the peer's hello, or `None` if the connection is a probe, which only queries this replica.
     async fn open(
         shared: &SharedLinkState,
         acceptor: &TlsAcceptor,

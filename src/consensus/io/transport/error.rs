@@ -46,6 +46,6 @@ pub(super) enum LinkError {
     Silent,
     #[error("the peer opened a newer connection")]
     Replaced,
-    #[error("the links are shut down")]
+    #[error("this replica's peer connections are shut down")]
     ShutDown,
 }

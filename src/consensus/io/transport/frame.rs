@@ -17,15 +17,15 @@ use quorate_types::{Committee, Digest, Epoch, UnixMillis};
 /// The maximum size of a data frame: enough for the largest block and its certificates.
 pub const MAX_FRAME_BYTES: usize = 16 * 1024 * 1024;
 
-/// The maximum size of an encoded end-of-epoch proof: enough for a root signed by all owners and two
-/// certificates from 100 replicas.
+/// The maximum size of an encoded proof that an epoch has ended: enough for a root signed by all owners, and
+/// two certificates with 100 signatures each.
 pub const MAX_ENDING_BYTES: usize = 256 * 1024;
 
 /// The size of a frame header.
 pub(super) const HEADER_BYTES: usize = 5;
 
-/// The maximum buffer space reserved for the rest of a frame, as a multiple of the bytes received so far.
-/// Receiving one TLS record is enough to reserve space for a full batch.
+/// The maximum buffer space reserved for the rest of a frame, as a multiple of the bytes received so far. The
+/// factor is large enough that receiving one TLS record reserves space for a full batch of commands.
 const MAX_BUFFER_GROWTH_FACTOR: usize = 16;
 
 /// The version of this link protocol.
@@ -132,8 +132,9 @@ impl ProcessId {
         getrandom::fill(&mut bytes).map(|()| Self(bytes))
     }
 
-    /// Generates a process ID for a probe: a connection that only queries a peer. The ID has a fixed prefix,
-    /// because peers on earlier releases record it like any other ID and may report it back.
+    /// Generates a process ID for a probe: a connection that only queries a peer. A fixed prefix makes the ID
+    /// recognizable as a probe's, because peers on earlier releases record it like any other ID and may later
+    /// report it as a process that used this key.
     pub(super) fn random_probe() -> Result<Self, getrandom::Error> {
         let mut process = Self::random()?;
         process.0[..PROBE_PREFIX.len()].copy_from_slice(PROBE_PREFIX);

@@ -37,7 +37,8 @@ pub struct LinksConfig {
     /// The `host:port` address of every replica, by index. Names are resolved on each connection attempt.
     /// This replica's own entry is unused.
     pub peers: Vec<String>,
-    /// The data on earlier epochs, for peers that are still in one of them.
+    /// The end-of-epoch proofs and former members of earlier epochs, used to answer peers that are still in
+    /// one of those epochs.
     pub past: PastEpochs,
     /// The wall clock, used to measure clock offsets to peers and for timestamps in the status.
     pub now: fn() -> UnixMillis,

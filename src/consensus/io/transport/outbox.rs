@@ -19,8 +19,8 @@ pub const OUTGOING_BYTES: usize = 64 * 1024 * 1024;
 /// The send priority of a frame, from highest to lowest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SendPriority {
-    /// Endorsements, which are small and which plan certificates depend on. They wait only for a block that
-    /// is already being written.
+    /// Signatures on documents such as plans. They are small, and certification depends on them, so they wait
+    /// only for a block that is already being written.
     Expedited,
     /// Messages that a view needs to make progress: proposals, votes, timeouts and certificates.
     Urgent,

@@ -75,8 +75,8 @@ impl SharedLinkState {
         self.peers.get(&index)
     }
 
-    /// Returns the body of this process's handshake frame. When it responds to a peer, `met` is the previous
-    /// process that connected with that peer's key.
+    /// Returns the body of this process's handshake frame. In a response to a peer, `met` is the ID of the
+    /// previous process that connected with that peer's key.
     pub(super) const fn greeting(&self, met: Option<ProcessId>) -> Greeting {
         Greeting { hello: self.hello, process: self.process, met }
     }
@@ -142,8 +142,8 @@ impl PeerLinkState {
     }
 
     /// Marks the outbound connection as established. `met_another` is true if the peer last saw a different
-    /// process with this replica's key. That counts as a duplicate key only if this process has connected
-    /// before.
+    /// process with this replica's key. This shows that two processes share the key only if this process has
+    /// connected to the peer before.
     pub(super) fn mark_connected(&self, since: UnixMillis, met_another: bool) {
         let place = {
             let mut status = lock(&self.status);

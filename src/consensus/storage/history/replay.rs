@@ -31,7 +31,8 @@ pub enum HistoryOpenError {
     /// An entry has an unknown kind or encoding.
     #[error("the journal contains an entry that this version does not recognize")]
     UnknownEntry,
-    /// The first segments are missing, and no complete checkpoint record replaces them.
+    /// The journal's oldest segment files are missing, and it has no complete checkpoint record to restart
+    /// from.
     #[error("the first segments of the journal are missing, and it has no complete checkpoint to start from")]
     NoBeginning,
     /// A checkpoint record cannot be read back.
@@ -57,11 +58,13 @@ pub(super) struct HistoryReplay {
     pub(super) archive: Archive,
     pub(super) checkpoint_records: VecDeque<StoredCheckpointRecord>,
     pub(super) notes: Vec<EntryLocation>,
-    /// Whether the first segments are missing and no complete checkpoint record has been read yet.
+    /// Whether the journal's oldest segment files are missing and no complete checkpoint record has been read
+    /// yet.
     pub(super) needs_checkpoint: bool,
     /// The error that caused the entries after the newest complete checkpoint record to be skipped.
     pub(super) skipped_for: Option<RecoveryError>,
-    /// Whether the first segments have been removed, or `None` before the first entry is read.
+    /// Whether the journal's oldest segment files have been removed, or `None` before the first entry is
+    /// read.
     is_pruned: Option<bool>,
     config: Config,
     partial_record: Option<PartialCheckpointRecord>,

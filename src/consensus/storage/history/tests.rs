@@ -39,7 +39,8 @@ struct ObservedHistory {
     votes: BTreeMap<View, BlockId>,
     chain: BTreeMap<Height, BlockId>,
     states: BTreeMap<Height, SnapshotId>,
-    /// The ranges of disk operations that wrote a checkpoint record and removed older ones.
+    /// For each checkpoint record, the range of disk operation numbers that wrote it and removed older
+    /// records.
     checkpoint_writes: Vec<Range<usize>>,
 }
 

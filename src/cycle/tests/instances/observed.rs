@@ -31,7 +31,8 @@ fn expected_pause_plan(dag: &str) -> [String; 1] {
     [format!("{} paused", id(dag))]
 }
 
-/// Returns the example policy with a one-minute cooldown, and with `keys` appended to its action.
+/// Returns the example policy as TOML, with a one-minute cooldown and with the TOML lines in `keys` appended
+/// to its action.
 fn short_cooldown_policy(keys: &str) -> String {
     EXAMPLE.replace("\"10m\"", "\"1m\"") + keys + "\n"
 }
@@ -55,8 +56,8 @@ impl DagFleetFixture {
         }
     }
 
-    /// Commits an agent's state report. Returns the name of each target event that the fold records for it,
-    /// or "refused".
+    /// Commits an agent's report of a DAG's state. Returns the name of each event that the fold records for
+    /// the target as a result, or "refused" if the report is rejected.
     fn report(&mut self, dag: &str, observation: TargetObservation, key: &SecretKey) -> Vec<&'static str> {
         let (cluster, known) = (self.cluster.committee.cluster(), self.cluster.outputs[0].changes.len());
         let report =

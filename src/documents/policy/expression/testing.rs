@@ -13,8 +13,8 @@ pub(super) fn names(names: &[&str]) -> Vec<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
 }
 
-/// Generates the steps of a numeric expression over three series. The enclosing expression must first read
-/// the series in order.
+/// Generates the postfix steps of a random numeric expression over three series. The caller must place them
+/// after steps that read the three series in order.
 fn any_number() -> impl Strategy<Value = Vec<ExpressionStep>> {
     let leaf = prop_oneof![
         (-40i64..40).prop_map(|halves| vec![ExpressionStep::Number(Quantity::from_nanos(
@@ -74,7 +74,7 @@ fn any_condition() -> impl Strategy<Value = Vec<ExpressionStep>> {
     })
 }
 
-/// Generates a valid expression that reads all three series, in addition to its random steps.
+/// Generates a random valid expression that reads all of the series `a`, `b` and `c`.
 pub fn any_expression() -> impl Strategy<Value = Expression> {
     let reads = |input| {
         vec![

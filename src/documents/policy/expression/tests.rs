@@ -156,11 +156,11 @@ fn an_invalid_expression_is_rejected_at_the_invalid_step() {
         ("always", &["x"], vec![x(), Absolute, Number(integer_quantity(-1)), more()], 3, "always true"),
         ("never", &["x"], vec![five(), five(), more(), x(), five(), more(), Any(2)], 2, "never true"),
         ("by zero", &["x"], vec![x(), zero(), Divide, five(), more()], 2, "divides by zero"),
-        ("an unknown series", &["x"], vec![Input(1), five(), more()], 0, "unnamed or out of order"),
-        ("not in order", &["x", "y"], vec![Input(1), x(), more()], 0, "unnamed or out of order"),
+        ("an unknown series", &["x"], vec![Input(1), five(), more()], 0, "a series that it does not declare"),
+        ("not in order", &["x", "y"], vec![Input(1), x(), more()], 0, "in order of first use"),
         ("an unread one", &["x", "y"], vec![x(), five(), more()], 2, "declared but not used"),
         ("a bad name", &["x y"], vec![x(), five(), more()], 2, "letters, digits"),
-        ("minus a number", &["x"], vec![x(), five(), Negate, more()], 2, "one step"),
+        ("minus a number", &["x"], vec![x(), five(), Negate, more()], 2, "one value"),
         (
             "joined twice",
             &["x"],
@@ -198,8 +198,8 @@ impl Fraction {
     }
 }
 
-/// The exact result of a step for one choice of input values. `None` is used instead if the step has no value
-/// or overflows the test's arithmetic.
+/// The exact result of one operation of an expression, for one choice of input values. Callers wrap it in an
+/// `Option`, which is `None` if the operation has no value or overflows the test's arithmetic.
 #[derive(Clone, Copy, Debug)]
 enum ExactStepValue {
     Number(Fraction),

@@ -76,7 +76,7 @@ struct DecisionCase {
     trust: TrustConfig,
 }
 
-/// Returns a case that passes every rule: plan 37 grows the pool from 3 slots to 6.
+/// Returns test inputs that pass all of the agent's checks: plan 37 grows a pool from 3 slots to 6.
 fn case() -> DecisionCase {
     DecisionCase {
         state: fresh_state(),

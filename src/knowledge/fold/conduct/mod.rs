@@ -145,8 +145,9 @@ use quorate_types::{
 
 pub use standby::is_standby;
 
-/// The maximum distance, in windows, between agreed time and the window that a conduct statement covers.
-/// Reports are normally within the same distance.
+/// The maximum distance, in windows, between the cluster's agreed time and the window for which a replica
+/// signs its counters about peers. Counters for a more distant window are refused. Reports are normally
+/// within the same distance.
 const MAX_STATEMENT_DISTANCE_WINDOWS: u64 = 3;
 
 /// The number of conduct evaluations (one per window) after a fault-injection drill during which the drill's
@@ -179,7 +180,8 @@ pub struct ConductState {
     drill_cooldown: u8,
 }
 
-/// The replicas that reported on a closing window, and those whose reports were outliers.
+/// The replicas that submitted a report for a window that is being closed, and those among them whose values
+/// were outliers.
 pub(super) struct WindowParticipation {
     pub(super) now: UnixMillis,
     pub(super) window: Millis,
@@ -187,10 +189,10 @@ pub(super) struct WindowParticipation {
     pub(super) outlying: BTreeSet<ReplicaIndex>,
 }
 
-/// The reason that a conduct statement was not accepted.
+/// The reason that a replica's signed counters about its peers were not accepted.
 pub(super) enum StatementRefusal {
     Refused(ReportRefusal),
-    /// The signer has already signed a different statement for the same window.
+    /// The signer has already signed different counters for the same window.
     Contradicts(Box<Evidence>),
 }
 
@@ -306,7 +308,8 @@ impl ConductState {
         )
     }
 
-    /// Checks that evidence of this alleged offence would count against the offender (COND-G2).
+    /// Checks whether the offence that `claim` alleges would count against the offender if it were proven
+    /// (COND-G2).
     pub(super) fn check_admissible(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
         self.records.get(claim.offender.as_usize()).map_or(Ok(()), |record| record.check_admissible(claim))
     }
@@ -383,8 +386,8 @@ impl ConductState {
         self.indexed_records().filter(|(_, record)| record.is_suspect())
     }
 
-    /// Returns the cluster-wide threat level that the currently suspect replicas indicate, before hysteresis
-    /// is applied (COND-T1).
+    /// Returns the cluster-wide threat level that follows from the replicas that are currently misbehaving or
+    /// quarantined, before hysteresis is applied (COND-T1).
     fn indicated_threat_level(&self) -> ThreatLevel {
         match self.suspects().count() {
             0 => ThreatLevel::Low,
@@ -400,7 +403,8 @@ impl ConductState {
             .collect()
     }
 
-    /// Checks that an action on replicas that an operator votes for could be applied in the current state.
+    /// Checks that an action that an operator votes for, such as a quarantine or a drill, could be applied in
+    /// the current state.
     pub(super) fn check_motion(
         &self,
         motion: &Motion,
@@ -418,7 +422,8 @@ impl ConductState {
             Motion::Lift { replica } => record(replica).and_then(|record| {
                 require(
                     !record.is_at_proof_limit(),
-                    format!("{replica} has too many offences in this epoch: replace its key"),
+                    format!("{replica} has too many offences in this epoch for its restrictions to be lifted: \
+                         replace its key"),
                 )?;
                 require(
                     record.has_anything_to_lift(),
@@ -437,7 +442,8 @@ impl ConductState {
                     let Operator { name, owner, .. } = operator;
                     let runs =
                         |replica: &ReplicaIndex| parties.operators.owner_of(*replica) == Some(owner.as_str());
-                    let why = format!("{name} acts for {owner}, who runs none of the drill's replicas");
+                    let why = format!("{name} acts for {owner}, who runs none of the drill's replicas; only an operator \
+                         of an owner that runs one of them may sign for the drill");
                     require(drill.replicas.iter().any(runs), why) // COND-M1
                 })
             }

@@ -1,5 +1,5 @@
-//! Collects operators' signatures for motions, and counts the signatures that are still missing (rule
-//! COND-M1).
+//! Collects operators' signatures for motions (proposed actions on replicas, such as a quarantine), and
+//! counts the signatures that are still missing (rule COND-M1).
 //!
 //! The caller applies the motions. Invariant: there is at most one pending signature per operator.
 
@@ -13,7 +13,8 @@ use crate::{
 use quorate_documents::root::Operators;
 use quorate_types::{KeyId, UnixMillis};
 
-/// The proposed action on replicas that each operator has signed, with the expiry time of the signature.
+/// The pending vote of each operator: a proposed action on replicas, such as a quarantine, and the time at
+/// which the vote expires.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Motions(BTreeMap<KeyId, (Motion, UnixMillis)>);
 

@@ -1,4 +1,5 @@
-//! The counts that one observer has reported about its peers (rules COND-S3 to COND-S5, COND-P6).
+//! The message, vote and proposal counts that one replica (the observer) has reported about its peers (rules
+//! COND-S3 to COND-S5, COND-P6).
 //!
 //! The counts are stored but not trusted. Invariant: a statement changes only the record of its own signer.
 
@@ -15,8 +16,8 @@ pub(super) const ONE_INCIDENT: u64 = 256;
 /// counts as recent. It allows for one or two statements being committed after their windows have closed.
 const FRESH_EVALUATIONS: u8 = 3;
 
-/// The bit mask that marks a peer as silent: neither of an observer's last two statements counted a message
-/// from that peer.
+/// The bit mask that marks a peer as silent: a replica received no message from that peer, according to both
+/// of the replica's last two conduct statements.
 const SILENT_IN_LAST_TWO: u8 = 0b11;
 
 /// Applies the 25% decay of one conduct evaluation to an incident count, and returns the result (COND-S4).
@@ -47,12 +48,14 @@ impl ObserverRecord {
         self.fresh_for > 0
     }
 
-    /// Returns the peers from which the observer's last two statements counted no message (COND-S5).
+    /// Returns the peers from which this replica received no message, according to both of its last two
+    /// conduct statements (COND-S5).
     pub(super) fn silent_peers(&self) -> impl Iterator<Item = ReplicaIndex> {
         self.silences.iter().filter(|(_, silence)| **silence == SILENT_IN_LAST_TWO).map(|(peer, _)| *peer)
     }
 
-    /// Returns whether both of the observer's last two statements counted messages from the peer.
+    /// Returns whether this replica received messages from `peer`, according to both of its last two conduct
+    /// statements.
     pub(super) fn receives_steadily_from(&self, peer: ReplicaIndex) -> bool {
         !self.silences.contains_key(&peer)
     }
@@ -89,9 +92,9 @@ impl ObserverRecord {
         Some(before.symmetric_difference(&after).map(link).collect())
     }
 
-    /// Records, for each peer, whether the newest statement counted no message from it (COND-S5). A statement
-    /// that counts no messages at all is ignored, because a replica that reports several windows at once
-    /// receives nothing between them.
+    /// Records, for each peer, whether this replica's newest conduct statement shows no message from that
+    /// peer (COND-S5). A statement that shows no messages from any peer is ignored, because a replica that
+    /// reports several windows at once receives nothing between them.
     fn update_silences(&mut self, risen: &ConductCounts, peers: impl Iterator<Item = ReplicaIndex> + Clone) {
         let is_received = |peer| {
             [ConductCounter::Messages, ConductCounter::Batches].iter().any(|it| risen.get(peer, *it) > 0)
@@ -104,8 +107,8 @@ impl ObserverRecord {
         }
     }
 
-    /// Decays the recent counts by 25%, and decrements the number of conduct evaluations for which they may
-    /// still be used (COND-S4).
+    /// Ages this replica's counts of its peers' behaviour by one window: reduces them by 25%, and decrements
+    /// the number of windows for which they may still be used (COND-S4).
     pub(super) fn decay(&mut self) {
         self.fresh_for = self.fresh_for.saturating_sub(1);
         self.recent =
@@ -113,7 +116,8 @@ impl ObserverRecord {
     }
 }
 
-/// Discards the recent vote and proposal counts about replicas at either end of a broken link (COND-P6).
+/// Discards the recent vote and proposal counts about any two replicas that receive no messages from each
+/// other, so that a network fault is not treated as misbehaviour (COND-P6).
 pub(super) fn exempt_broken_links(testimonies: &mut [ObserverRecord], size: CommitteeSize) {
     use ConductCounter::{
         ProposalsAwaited, ProposalsLate, ProposalsWithheld, VotesAwaited, VotesLate, VotesWithheld,

@@ -13,14 +13,14 @@ use quorate_types::{CommitteeSize, ConductCounter, ReplicaIndex, Sensitivity, Un
 /// leader or a replica that is catching up sends up to twice the median.
 const FLOOD_FACTOR: u64 = 4;
 
-/// The number of messages above the flooding threshold that count as one incident.
+/// The number of excess messages that count as one incident of misbehaviour when a replica floods its peers.
 const FLOOD_MESSAGES_PER_INCIDENT: u64 = 16;
 
 /// The kinds of repeated misbehaviour that a replica currently shows, each with its details.
 pub(super) type Patterns = BTreeMap<ConductPattern, ActivePattern>;
 
-/// Decaying counts of the incidents that the log shows for one replica, in fixed point with unit
-/// [`ONE_INCIDENT`] (rule COND-P4).
+/// Decaying counts of one replica's misbehaviour that is visible in the consensus log, such as missing or
+/// outlying reports. They are in fixed point with unit [`ONE_INCIDENT`] (rule COND-P4).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct LoggedIncidents {
     pub(super) windows: u64,
@@ -53,8 +53,9 @@ enum IncidentCount {
 }
 
 impl IncidentCount {
-    /// Returns the incidents as a percentage of the total if they reach the thresholds (COND-P1). The
-    /// thresholds are halved if `lasts` is set, which means that the pattern is already active.
+    /// Returns the incidents as a percentage of the opportunities for them, or `None` if they are below the
+    /// thresholds that `sensitivity` selects (COND-P1). The thresholds are halved if `lasts` is set, which
+    /// means that this misbehaviour is already being reported.
     fn percent_if_significant(self, sensitivity: Sensitivity, lasts: bool) -> Option<u8> {
         let (least, least_percent) = match sensitivity {
             Sensitivity::Low => (3 * ONE_INCIDENT, 75),
@@ -72,9 +73,10 @@ impl IncidentCount {
     }
 }
 
-/// The observers whose statements are recent enough to count in one evaluation.
+/// The replicas whose statements about their peers are recent enough to be used in a conduct evaluation.
 pub(super) struct FreshObservers<'a> {
-    /// Each fresh observer, its counts, and the recent message count of its median peer.
+    /// For each replica with a recent conduct statement: its index, its counts about its peers, and the
+    /// median number of messages that it recently received per peer.
     fresh: Vec<(ReplicaIndex, &'a ObserverRecord, u64)>,
     size: CommitteeSize,
     settings: &'a ConductSettings,

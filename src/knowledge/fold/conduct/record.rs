@@ -59,10 +59,10 @@ pub(super) struct ReplicaRecord {
     /// The proven offences, oldest first.
     offences: Vec<LoggedOffence>,
     /// The number of entries in `offences` that were recorded before operators last restored the replica's
-    /// standing.
+    /// standing. These offences no longer count against it.
     lifted: u32,
-    /// How much longer new evidence counts as part of the newest offence, instead of starting another one.
-    /// `proofs` counts the newest offence's proofs by kind.
+    /// The remaining time during which new evidence is added to the replica's newest offence, instead of
+    /// being penalized as a separate offence. The next field, `proofs`, counts that offence's proofs by kind.
     offence_left: Millis,
     proofs: BTreeMap<EvidenceKind, u32>,
     /// One digest for each offence proven against the replica in this epoch, computed from the offence's kind
@@ -108,8 +108,8 @@ impl ReplicaRecord {
         self.standing() < FULL_STANDING || self.quarantines > 0 || !self.responses.is_empty()
     }
 
-    /// Returns whether the proof limit for the epoch is reached, so that further offences would go unpunished
-    /// (COND-R3).
+    /// Returns whether the maximum number of proofs against this replica has been logged in this epoch, so
+    /// that further offences would go unpunished (COND-R3).
     pub(super) fn is_at_proof_limit(&self) -> bool {
         self.counted.len() >= MAX_COUNTED_PROOFS
     }
@@ -178,8 +178,9 @@ impl ReplicaRecord {
         self.quarantine = left.filter(|(_, left)| *left > Millis::ZERO);
     }
 
-    /// Advances the record by the agreed time elapsed since the last evaluation: counts down the quarantine
-    /// and the current offence, and drops expired evidence (rules COND-G2, COND-G6, COND-R3).
+    /// Advances this conduct record by the time elapsed since the last evaluation. Shortens the remaining
+    /// quarantine and the period in which new evidence is added to the newest offence, and drops expired
+    /// evidence (rules COND-G2, COND-G6, COND-R3).
     pub(super) fn advance_time(&mut self, elapsed: Millis, now: UnixMillis, settings: &ConductSettings) {
         self.count_down_quarantine(elapsed);
         self.offence_left = saturating_sub(self.offence_left, elapsed);
@@ -308,15 +309,16 @@ impl ReplicaRecord {
         ended
     }
 
-    /// Returns the record of the same key for the next epoch (COND-G5). The observers of its patterns are
-    /// cleared, because replica indexes may change.
+    /// Returns the conduct record that this replica keeps in the next epoch (COND-G5). The lists of peers
+    /// that reported its misbehaviour are cleared, because replica indexes may change.
     pub(super) fn for_next_epoch(&self) -> Self {
         let mut next = Self { counted: BTreeSet::new(), has_reported: false, ..self.clone() };
         next.patterns.values_mut().for_each(|noted| noted.witnesses.clear());
         next
     }
 
-    /// Returns the record for a new key that replaces this one. It inherits only the standing (COND-G5).
+    /// Returns the conduct record for a replica key that replaces this replica's key. The new record inherits
+    /// only the standing (COND-G5).
     pub(super) fn for_replacement_key(&self) -> Self {
         let Self { lost_to_offences, lost_to_patterns, .. } = *self;
         Self { lost_to_offences, lost_to_patterns, ..Self::default() }

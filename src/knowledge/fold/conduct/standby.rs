@@ -1,5 +1,5 @@
-//! The queue of standby roots. The owners sign these roots in advance, and each waits for a threat level that
-//! recommends its protocol (rules COND-T3, COND-T4).
+//! The queue of standby roots, which owners sign in advance to switch the consensus protocol. Each root waits
+//! until the cluster-wide threat level calls for its protocol (rules COND-T3, COND-T4).
 //!
 //! The caller ends the epoch. Invariant: each root succeeds the previous one in the queue, and the first
 //! succeeds the current root.
@@ -44,7 +44,7 @@ impl StandbyRoots {
         judge: impl FnOnce(EpochContext<'_>) -> Result<VerifiedRoot, RootRefusal>,
     ) -> Result<StandbyRootSummary, RootRefusal> {
         if self.waiting.len() >= MAX_STANDBY_ROOTS {
-            return Err(RootRefusal::Standby("the queue of standby roots is full"));
+            return Err(RootRefusal::Standby("the maximum number of standby roots (roots signed in advance) is already queued"));
         }
         let not_verified = |error: RootError| RootRefusal::NotVerified(error.to_string());
         let last = self
@@ -108,8 +108,9 @@ impl StandbyRoots {
         self.waiting.clear();
     }
 
-    /// Updates the queue after the root with this digest has started the next epoch, and returns whether it
-    /// was the first queued root. Any other root clears the queue.
+    /// Updates the queue of pre-signed roots after the root with digest `begun` has started the next epoch.
+    /// If that root was first in the queue, removes it and returns `true`. Otherwise clears the queue and
+    /// returns `false`.
     pub(super) fn start_next_epoch(&mut self, begun: Digest) -> bool {
         let is_first = self.waiting.first().is_some_and(|(root, _)| root.digest == begun);
         self.waiting.drain(..if is_first { 1 } else { self.waiting.len() });

@@ -1,4 +1,4 @@
-//! Applies hysteresis to the threat level so that it does not flap (rule COND-T2).
+//! Applies hysteresis to the cluster-wide threat level so that it does not flap (rule COND-T2).
 //!
 //! The caller computes the *danger*, which is the level that a single evaluation indicates. Invariant: the
 //! threat level is always one that the danger has reached.
@@ -16,13 +16,14 @@ const EVALUATIONS_TO_RAISE_LEVEL: usize = 3;
 /// level. The number is large so that an attacker gains little by pausing.
 const EVALUATIONS_TO_LOWER_LEVEL: usize = 30;
 
-/// The number of threat level changes kept in the state. Postgres stores the full history.
+/// The number of changes of the cluster-wide threat level that are kept in the replicated state. Postgres
+/// stores the full history.
 const MAX_HISTORY: usize = 32;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct ThreatLevelTracker {
     pub(super) threat: Threat,
-    /// The levels that the most recent evaluations indicated, oldest first.
+    /// The threat levels that the most recent conduct evaluations indicated, oldest first.
     indicated_levels: Vec<ThreatLevel>,
 }
 

@@ -66,7 +66,8 @@ impl TargetRecord {
         (self.tracking.withdrawal, self.tracking.restraints.backoff_until) = (None, None);
     }
 
-    /// Applies an observation that contains new information (FOLD-S2, FOLD-S8).
+    /// Updates the record from an agent's observation of the target. The observation must contain new
+    /// information (FOLD-S2, FOLD-S8).
     pub(in crate::fold) fn track_observation(
         &mut self,
         observation: &TargetObservation,
@@ -100,8 +101,8 @@ impl TargetRecord {
         }
     }
 
-    /// Applies the newest receipt to the tracking state. Call it before the rest of the record is updated
-    /// (FOLD-S2, FOLD-S6, FOLD-S8, FOLD-S11).
+    /// Updates the target's observed state, backoff and plan times from its newest receipt. Call it before
+    /// the rest of the record is updated (FOLD-S2, FOLD-S6, FOLD-S8, FOLD-S11).
     pub(in crate::fold) fn track_receipt(
         &mut self,
         receipt: &Receipt,

@@ -49,8 +49,8 @@ impl ReplicatedState {
         CountedReports::new(self.genesis.rules, self.committee.size(), distinct, self.genesis.named_sources())
     }
 
-    /// Returns the reports whose values are merged. Those of quarantined replicas are excluded, unless too
-    /// few reports would remain (COND-R4).
+    /// Returns the reports whose values are merged. Reports from quarantined replicas are excluded, unless
+    /// too few reports would then remain to compute a merged value (COND-R4).
     pub(super) fn trusted_reports(&self, reports: &Reports) -> Reports {
         let quarantined = self.conduct.replicas_under_response(ConductResponse::Quarantine);
         let mut trusted = reports.clone();

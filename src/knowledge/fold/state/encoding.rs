@@ -44,7 +44,8 @@ impl EncodedStateHeader {
     }
 }
 
-/// Data that is derived from the genesis and the root is represented by its digest.
+/// Serializes the state. Data that is derived from the genesis and the root is replaced by a digest of that
+/// data.
 impl BorshSerialize for ReplicatedState {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         EncodedStateHeader::new(self.initial_genesis_digest, self.genesis.rules, &self.committee)
@@ -104,10 +105,10 @@ impl ReplicatedState {
         let size = committee.size();
         let conduct = if genesis.rules.tracks_conduct() { read(bytes)? } else { ConductState::new(size) };
         let checks = [
-            (agreed.matches_size(size), "its replica times do not match the committee"),
-            (windows.is_valid_for(size), "its open windows do not match the committee"),
-            (histories.len() == genesis.indicators().count(), "it does not have one history per indicator"),
-            (histories.iter().all(IndicatorHistory::is_within_limits), "an indicator's history is too long"),
+            (agreed.matches_size(size), "its list of replica clock readings does not match the committee size"),
+            (windows.is_valid_for(size), "the reports in its open windows do not match the committee size"),
+            (histories.len() == genesis.indicators().count(), "it does not have exactly one history for each value that its policies read"),
+            (histories.iter().all(IndicatorHistory::is_within_limits), "the history of a value that a policy reads is too long"),
             (sliding_counts.is_consistent_with(&genesis), "its event counts do not match its policies"),
             (operations.is_consistent_with(&genesis, operators), "its operator state is inconsistent"),
             (conduct.matches_size(size), "its conduct state does not match the committee"),

@@ -34,8 +34,8 @@ impl ReplicatedState {
         if self.has_conduct() { self.conduct.check_admissible(claim) } else { self.evidence.check(claim) }
     }
 
-    /// Verifies evidence and checks that it would be logged. No signature is verified if the alleged offence
-    /// is enough to refuse it, as for a duplicate.
+    /// Verifies evidence and checks that it would be logged. If the evidence can be refused without checking
+    /// its signatures, for example as a duplicate, they are not verified.
     ///
     /// # Errors
     /// Returns an [`EvidenceRefusal`] if the evidence fails one of the rules FOLD-V1 to FOLD-V4.

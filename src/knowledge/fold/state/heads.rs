@@ -7,8 +7,8 @@ use crate::log::change::FoldChange;
 use quorate_types::{HeadNumber, Shard};
 
 impl ReplicatedState {
-    /// Starts a new head for the shard and returns its number (FOLD-H2). Returns `None` if there is no agreed
-    /// time yet.
+    /// Increments the shard's head number, so that a new head is published, and returns that number
+    /// (FOLD-H2). Returns `None` if the replicas have not yet agreed on a first time.
     pub(super) fn renew_head(
         &mut self,
         shard: usize,

@@ -47,8 +47,8 @@ impl ReplicatedState {
         }
     }
 
-    /// Returns the plan's digest if the envelope contains a copy of its target's newest logged plan, with any
-    /// set of signers (FOLD-P2).
+    /// Returns the plan's digest if `envelope` holds a duplicate of the newest plan that is logged for the
+    /// same target, even if different replicas signed it (FOLD-P2).
     fn duplicate_plan_digest(&self, envelope: &Envelope) -> Option<Digest> {
         let body = self.genesis.rules.refuses_duplicate_plans_first().then(|| envelope.unverified_body())?;
         let plan: Plan = serde_json::from_slice(body).ok()?;
@@ -56,8 +56,9 @@ impl ReplicatedState {
         (Digest::of(body) == newest).then_some(newest)
     }
 
-    /// Checks and logs a certified plan (FOLD-P1 to FOLD-P5, FOLD-O7). Returns the target's index, agreed
-    /// time, and the effect of the superseded plan if that effect was not yet evaluated.
+    /// Checks and logs a certified plan (FOLD-P1 to FOLD-P5, FOLD-O7). Returns the target's index and the
+    /// current agreed time. If the plan supersedes one whose effect was not yet evaluated, also returns that
+    /// effect.
     fn log_plan(
         &mut self,
         certified: &Certified<Plan>,

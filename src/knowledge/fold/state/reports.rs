@@ -1,5 +1,5 @@
-//! Applies reports and ticks to the state, and closes the windows that they complete (rules FOLD-C2 to
-//! FOLD-C4).
+//! Applies reports and ticks (replicas' signed clock readings) to the state, and closes the windows that they
+//! complete (rules FOLD-C2 to FOLD-C4).
 
 use std::{cell::LazyCell, collections::BTreeMap, sync::Arc};
 

@@ -1,5 +1,5 @@
-//! Applies agents' state reports, and handles plan withdrawals, template halts and roster changes (rules
-//! FOLD-S1 to FOLD-S10, FOLD-H4).
+//! Applies agents' state reports, and handles plan withdrawals, halts of policy templates, and changes to the
+//! owners, agent keys and labels of targets (rules FOLD-S1 to FOLD-S10, FOLD-H4).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -98,7 +98,8 @@ impl ReplicatedState {
         self.operations.resumable = self.targets.resumable(&self.genesis);
     }
 
-    /// Updates whether the target at this index is in the set of targets that need a resume (FOLD-S10).
+    /// Recomputes whether an operator may resume the target at this index although it is not stopped, for
+    /// example because it is in backoff (FOLD-S10).
     pub(super) fn update_resumable(&mut self, index: usize) {
         let is_named = || {
             self.halted_templates()

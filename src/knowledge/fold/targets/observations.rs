@@ -35,7 +35,8 @@ impl TargetTable {
         self.setbacks.serialize(writer)
     }
 
-    /// Reads what [`Self::write_tracking`] wrote.
+    /// Decodes the targets' observations and manual changes, and the recent failures of policy templates, as
+    /// encoded by [`Self::write_tracking`].
     pub(in crate::fold) fn read_tracking<R: io::Read>(&mut self, reader: &mut R) -> io::Result<()> {
         for record in &mut self.records {
             record.tracking = TargetTrackingState::deserialize_reader(reader)?;
@@ -56,7 +57,8 @@ impl TargetTable {
         &self.setbacks.halts
     }
 
-    /// Applies one observation from the state report whose digest is `report` (FOLD-S2).
+    /// Applies an agent's observation of one target's state. `report` is the digest of the agent's report
+    /// that contains the observation (FOLD-S2).
     pub(in crate::fold) fn observe(
         &mut self,
         index: usize,
@@ -102,7 +104,7 @@ impl TargetTable {
     }
 
     /// Withdraws the plans that have had no receipt for too long (FOLD-S7). Returns the index of each
-    /// affected target with its change.
+    /// affected target, with the state change that records the withdrawal.
     pub(in crate::fold) fn withdraw_unanswered(
         &mut self,
         genesis: &Genesis,
@@ -166,8 +168,8 @@ impl TargetTable {
         self.records.get(index).is_some_and(|record| record.tracking.needs_resume())
     }
 
-    /// Returns the conditions that restrict planning: per-target restraints, halted templates, and events
-    /// that were already handled.
+    /// Returns the conditions that restrict planning: manual changes and backoffs of individual targets,
+    /// halted policy templates, and policies whose triggering events were already handled.
     pub(in crate::fold) fn restraints(&self, genesis: &Genesis, spans: &SlidingCounts) -> Restraints {
         if !genesis.rules.observes_targets() {
             return Restraints::default();

@@ -83,7 +83,8 @@ fn metrics_that_contradict_the_reported_state_for_long_enough_raise_a_finding() 
     );
 }
 
-/// FOLD-D1. Series from the missed source would be absent from the sum.
+/// Checks rule FOLD-D1: a metric that is summed over all sources is not compared with an agent's reported
+/// state if the reports missed a source, because the sum would lack that source's series.
 #[test]
 fn a_sum_over_all_sources_needs_reports_that_missed_nothing() {
     let missed = |sources| MissedSamples::Of(MissedSources { named: sources, ..MissedSources::default() });
@@ -108,8 +109,8 @@ fn a_sum_over_all_sources_needs_reports_that_missed_nothing() {
     }
 }
 
-/// FOLD-D2 and FOLD-E6. Each row: an event halfway through the detection period, and whether the metrics
-/// contradict the agent's reported state at the end of that period.
+/// Checks rules FOLD-D2 and FOLD-E6. Each test case applies an event while a pool's metrics disagree with the
+/// state that its agent reported, and checks whether the mismatch is still raised as a finding.
 #[test]
 fn matching_metrics_a_new_state_or_a_resume_reset_a_mismatch_but_a_repeated_receipt_does_not() {
     type Step = fn(&mut FoldHarness, &Plan);

@@ -421,8 +421,9 @@ fn rules_1_do_not_support_conduct() {
     assert!(matches!(watched.submit_offence(2).changes[..], [FoldChange::EvidenceLogged(_)]));
 }
 
-/// Lets the first `accusers` replicas report each of `lies` in turn about all other replicas, while operators
-/// sign every quarantine. Returns the summaries of the honest replicas.
+/// Makes the first `accusers` replicas falsely accuse all other replicas, using each set of counts in `lies`
+/// in turn. Operators approve every proposed quarantine. Returns the conduct summaries of the honest
+/// replicas.
 fn run_false_accusations(n: u8, accusers: usize, lies: &[PeerWindowCounts]) -> Vec<ReplicaSummary> {
     let mut watched = ConductHarness::new(n);
     watched.change_settings(|settings| (settings.respond, settings.sensitivity) = (true, Sensitivity::High));

@@ -1,5 +1,5 @@
-//! Tests for how plans are evaluated and advice is scored, what each target records about the results, and
-//! what a resume clears (rules FOLD-A5 and FOLD-E1 to FOLD-E10).
+//! Tests for how logged plans and shadow-mode plans are evaluated, what each target records about the
+//! results, and what a resume clears (rules FOLD-A5 and FOLD-E1 to FOLD-E10).
 
 use super::{
     operators::{resume, stop},
@@ -138,8 +138,9 @@ fn the_effect_of_an_applied_plan_is_evaluated_from_merged_readings() {
     }
 }
 
-/// FOLD-E7 and FOLD-E8. Each row: a name, an event after the shadow-mode plan, the final reported value, and
-/// the expected score. The queue was 60 to 70 when that plan was made, and the `leave` threshold is 50.
+/// Checks rules FOLD-E7 and FOLD-E8. Each test case has a name, an event that follows a shadow-mode plan, the
+/// final queue length, and the plan's expected outcome. The queue length was 60 to 70 when the plan was made,
+/// and the symptom ends at 50.
 #[test]
 fn a_shadow_mode_plan_is_scored_once_by_what_happened_without_it() {
     type Step = fn(&mut FoldHarness, &Plan);
@@ -235,8 +236,8 @@ fn a_newer_plan_leaves_the_older_ones_effect_inconclusive() {
     assert_eq!(replicas.pool_state_after_window(100).records["backlog"], expected);
 }
 
-/// FOLD-E3. The series is exported every other window. A value carried over from before the plan is not an
-/// effect of the plan.
+/// Checks rule FOLD-E3 with a series that is exported every other window. A value that was sampled before a
+/// plan and is still being reused does not show that plan's effect.
 #[test]
 fn a_value_from_before_the_plan_is_inconclusive() {
     for (came_since, expected) in [(false, PlanEffect::Inconclusive), (true, PlanEffect::Worse)] {
@@ -258,7 +259,8 @@ fn a_value_from_before_the_plan_is_inconclusive() {
     }
 }
 
-/// FOLD-E3. The policy tolerates a silence of one and a half sampling intervals.
+/// Checks rule FOLD-E3 with a policy that treats a series as absent only after one and a half sampling
+/// intervals without samples.
 #[test]
 fn a_sample_that_is_not_due_yet_is_not_absent() {
     let mut replicas = FoldHarness::with_agreed_time(4);

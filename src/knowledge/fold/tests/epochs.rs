@@ -17,7 +17,8 @@ use quorate_documents::{
 use quorate_types::{Height, KeyId};
 
 impl FoldHarness {
-    /// Returns the harness for the next epoch. `members` lists the key numbers of its committee.
+    /// Returns the test harness for the next epoch. `members` lists the numbers that identify the test keys
+    /// of the new committee's replicas.
     pub(super) fn next_epoch(&self, members: &[u8], operators: Operators) -> Self {
         let keys: Vec<SecretKey> =
             members.iter().map(|number| SecretKey::from_seed(&[number + 1; 32])).collect();

@@ -10,7 +10,8 @@ fn source(name: &str) -> SourceId {
     SourceId::new(name).expect("a valid name")
 }
 
-/// Returns the fixture's genesis, with its first policy restricted to the queue of the source `airflow`.
+/// Returns the test genesis, with its first policy changed to read the `queue` metric only from the source
+/// `airflow`.
 fn genesis_with_named_source(rules: Rules) -> Genesis {
     let mut genesis = Genesis { rules, ..genesis() };
     genesis.policies[0].indicator.selector.source = Some(source("airflow"));

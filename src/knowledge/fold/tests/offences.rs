@@ -8,7 +8,7 @@ use crate::{
 };
 use quorate_types::{Evidence, Signature, SignedStatement, StatementKind, statement_bytes};
 
-/// The tags of the subject kinds in an endorsement statement.
+/// The tag byte that marks a replica's signed endorsement as being about a plan.
 const PLAN: u8 = 0;
 const HEAD: u8 = 1;
 
@@ -40,13 +40,13 @@ impl FoldHarness {
         self.conflicting_statements(replica, (StatementKind::Endorsement, 0), bodies)
     }
 
-    /// Returns evidence that r0 proposed with a certificate whose signature at index `false_at` is invalid.
-    /// If `false_at` is out of range, all signatures are valid.
+    /// Returns evidence that replica 0 made a proposal whose certificate has an invalid signature at index
+    /// `false_at`. If `false_at` is out of range, all signatures are valid.
     fn false_certificate(&self, false_at: usize) -> Evidence {
         self.proposal(0, false_at)
     }
 
-    /// Returns evidence that holds a proposal by replica `by` for view 4, which r0 leads.
+    /// Returns evidence that holds a proposal by replica `by` for view 4, whose leader is replica 0.
     fn proposal(&self, by: usize, false_at: usize) -> Evidence {
         let (domain, block) = (self.state.committee().domain(1), Digest::of(b"block"));
         let vote = statement_bytes(StatementKind::Vote, &domain, &bytes_of(&(3_u64, 1_u64, block)));

@@ -26,7 +26,7 @@ pub(super) fn revoke(names: &[&str]) -> OperatorAction {
     OperatorAction::Stop { targets: select_targets(names), mode: StopMode::Revoked }
 }
 
-/// Returns a resume request that acknowledges every earlier stop.
+/// Returns a request that resumes these targets and covers all earlier stops by any operator.
 pub(super) fn resume(names: &[&str]) -> OperatorAction {
     OperatorAction::Resume {
         targets: select_targets(names),

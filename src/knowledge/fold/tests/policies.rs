@@ -44,7 +44,8 @@ fn policy_change(applied: &AppliedChanges) -> Option<&PolicyChange> {
     })
 }
 
-/// Returns the genesis policies in reverse order, with a new policy for another series between them.
+/// Returns the test genesis's policies in reverse order, with one extra policy inserted between them that
+/// reads a different series.
 fn other_policies() -> Vec<Policy> {
     let [backlog, silence] = <[Policy; 2]>::try_from(genesis().policies).expect("there are two");
     let new =

@@ -4,8 +4,8 @@ use super::*;
 
 // R: readings
 
-/// Returns the readings of the second policy's indicator for the windows from 100 on. A `None` in `samples`
-/// is a window without samples.
+/// Feeds one entry of `samples` into each window, starting at window 100, and returns the heartbeat metric's
+/// reading in each window. A `None` entry is a window without samples.
 fn heartbeat_readings(samples: &[Option<i64>]) -> Vec<IndicatorReading> {
     let mut replicas = FoldHarness::with_agreed_time(1);
     let windows = samples.iter().enumerate().map(|(offset, sample)| {
@@ -15,8 +15,9 @@ fn heartbeat_readings(samples: &[Option<i64>]) -> Vec<IndicatorReading> {
     windows.collect()
 }
 
-/// Formats a reading compactly: the value if it is fresh, `h` plus the age if it is held, or `n` plus the
-/// learned interval if there are no samples.
+/// Formats a reading compactly. A new value is printed as it is. A value that is reused from an earlier
+/// window is `h` followed by its age. A reading without samples is `n` followed by the learned export
+/// interval.
 fn format_reading(offset: usize, reading: &IndicatorReading) -> String {
     let close = at((100 + offset as u64 + 1) * 10);
     match reading {

@@ -13,7 +13,7 @@ use super::{
 use crate::{fold::RestoreError, operator_request::OperatorAction};
 use quorate_types::{Evidence, SignedStatement};
 
-/// One step of a generated history.
+/// One step of a randomly generated sequence of commands for the replicated state.
 #[derive(Clone, Debug)]
 enum HistoryStep {
     /// A replica reports a window, skipping `ahead` windows after the newest closed one.

@@ -14,8 +14,9 @@ fn policies_with(series: &str) -> Vec<Policy> {
     policies
 }
 
-/// Closes a window in which each replica reports with its entry of `selections`. All report `queue`, and
-/// those with the current selection also report `idle`.
+/// Closes a window in which replica `i` builds its report with the series selection whose digest is
+/// `selections[i]`. Every report has the metric `queue`. Reports that use the current selection also have the
+/// metric `idle`.
 fn close_with_selections(replicas: &mut FoldHarness, window: u64, selections: [Digest; 4]) -> MergedWindow {
     let in_force = replicas.state.selection().digest();
     let mut last = AppliedChanges::default();

@@ -15,8 +15,9 @@ impl FoldHarness {
         self.submit_accepted(operator, counter, request)
     }
 
-    /// Sets the targets to `dag` and the named pools, with signatures from both owners. The policy for `pool`
-    /// exists only while that target does.
+    /// Replaces the cluster's targets with the target `dag` and one pool for each of `names`, using
+    /// signatures from both owners. The policy for the target named `pool` is kept only if `names` includes
+    /// it.
     fn set_pools(&mut self, names: &[impl AsRef<str>]) {
         let Genesis { targets, policies, .. } = genesis();
         let pools = names.iter().map(|name| Target { id: target_id(name.as_ref()), ..targets[1].clone() });

@@ -327,9 +327,9 @@ proptest! {
         }
     }
 
-    /// With three reports at n = 4, the interval contains every honest value, regardless of the third report.
-    /// A threshold between two honest values therefore falls inside the interval, and analysis reports it as
-    /// disputed.
+    /// Checks that with three reports from four replicas, the merged interval contains both honest values,
+    /// whatever the third report says. A threshold between the two honest values therefore falls inside the
+    /// interval, and its finding is reported as disputed.
     #[test]
     fn with_three_of_four_reports_the_interval_contains_every_honest_value(
         honest in proptest::collection::vec(-50_i64..50, 2..=3),

@@ -57,7 +57,8 @@ fn size(n: usize) -> CommitteeSize {
     CommitteeSize::new(n).expect("a possible size")
 }
 
-/// Merges one value per counted report (`None`: no samples), as an indicator and as a raw series.
+/// Merges one value per report, where `None` means no samples. The values are merged both as a policy's
+/// indicator and as a raw series.
 fn merge(n: usize, values: &[Option<i64>]) -> MergeOutcome {
     let summaries: Vec<WindowSummary> = values.iter().map(|value| summary_with_value(*value)).collect();
     let reports = CountedReports::new(
@@ -131,8 +132,8 @@ fn grouped_reports_count_as_much_as_separate_ones() {
     assert_eq!(merged, value(7, 7, 7));
 }
 
-/// MERGE-8. Three of four replicas each missed a different source, so only one report covers all three
-/// sources. That report may be the faulty one.
+/// Checks rule MERGE-8. Three of four replicas each missed a different source, so only one report covers all
+/// three sources. That single report cannot be trusted, because its replica may be faulty.
 #[test]
 fn a_report_is_not_counted_for_a_source_that_it_missed() {
     let sources = ["a", "b", "c"].map(|name| SourceId::new(name).expect("a valid name"));

@@ -110,7 +110,7 @@ pub(crate) struct Assembler<'a> {
     invalid_source_name: String,
     /// Whether any attribute added so far is invalid.
     has_invalid_attribute: bool,
-    /// Whether invalid UTF-8 in the body was replaced with [`char::REPLACEMENT_CHARACTER`].
+    /// Whether invalid UTF-8 in the request body was replaced with [`char::REPLACEMENT_CHARACTER`].
     had_invalid_utf8: bool,
     name: Result<&'a str, RefusalReason>,
     identity: Vec<u8>,

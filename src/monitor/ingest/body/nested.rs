@@ -9,8 +9,8 @@ use quorate_monitor::MAX_IDENTITY_BYTES;
 /// The maximum nesting depth of lists and maps in an attribute.
 pub(crate) const MAX_DEPTH: usize = 16;
 
-/// The maximum number of values read from a list or map. This many values always exceed the size limit of a
-/// series identity, so the rest can be skipped.
+/// The maximum number of elements that are read from an attribute's list or map. An attribute with this many
+/// elements already makes its series key too large to accept, so the rest can be skipped.
 pub(crate) const MAX_VALUES: usize = MAX_IDENTITY_BYTES;
 
 pub(crate) const JSON_NULL: &str = "null";

@@ -19,15 +19,15 @@ use crate::{
 use quorate_documents::rules::Rules;
 use quorate_monitor::Batch;
 
-/// The maximum size of a small body, before and after decompression. This is about 50 exports from a busy
-/// engine, and decodes in a millisecond.
+/// The maximum size, before and after decompression, of a request body that is decoded in the fast queue.
+/// This is about 50 metric exports from a busy workflow engine, and decodes in a millisecond.
 pub const QUICK_BYTES: usize = 256 * 1024;
 
 /// The number of small bodies that are decoded concurrently.
 const SMALL_BODY_WORKERS: usize = 2;
 
-/// The maximum number of small bodies that one tenant may have queued or in progress. For an engine's
-/// exports, that is some tens of milliseconds of work.
+/// The maximum number of small request bodies that one tenant may have queued or being decoded. For typical
+/// metric exports, that is some tens of milliseconds of work.
 const MAX_QUEUED_SMALL_BODIES: usize = 512;
 
 /// The maximum total size, as received, of one tenant's queued small bodies.
@@ -59,7 +59,7 @@ pub struct EncodedBody {
     pub form: BodyFormat,
     /// The `Content-Encoding` header.
     pub content_encoding: Option<String>,
-    /// The permit for its memory, which is released when the body is dropped.
+    /// The permit that accounts for the body's memory. It is released when the body is dropped.
     pub reservation: Option<Arc<QuotaPermit>>,
 }
 
@@ -101,7 +101,8 @@ impl DecodeQueue {
     }
 }
 
-/// A pool with the newest rules, for callers that only need each point's source.
+/// Creates a decoder pool that uses the newest rules version. It is meant for callers that only need the
+/// source of each data point.
 impl Default for DecoderPool {
     fn default() -> Self {
         Self::new(Rules::NEWEST)

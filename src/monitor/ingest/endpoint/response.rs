@@ -14,12 +14,13 @@ use prost::Message as _;
 use crate::{body::DecodeError, form::BodyFormat, lineage::EventsOutcome, otlp::OtlpFormat};
 use quorate_monitor::IngestOutcome;
 
-/// The `Retry-After` value for OTLP clients during overload, in seconds. It exceeds every such client's
-/// timeout, so that none blocks waiting to retry.
+/// The `Retry-After` value for OTLP clients during overload, in seconds. It is longer than any such client's
+/// export timeout, so that the client gives up instead of blocking while it waits to retry.
 pub const RETRY_AFTER_SECONDS: &str = "30";
 
-/// The `Retry-After` value for clients that do not use OTLP, in seconds. Waiting does not block an engine's
-/// worker for them. The delay is within a window's grace period, so that retried samples are still counted.
+/// The `Retry-After` value for clients that do not use OTLP, in seconds. These clients can wait to retry
+/// without blocking a workflow task. The delay is short enough that retried samples arrive before their
+/// window closes.
 pub const RETRY_SOON_SECONDS: &str = "1";
 
 pub(super) const OVERLOADED: &str = "ingest is overloaded: too much telemetry is waiting to be processed";
@@ -60,7 +61,7 @@ pub fn success(form: BodyFormat, reported: &IngestProgress) -> Response {
         // point was accepted.
         (BodyFormat::RemoteWrite, _) => match reported.ingested().describe_refused_points() {
             Some(why) if reported.ingested().has_only_naming_errors() => {
-                refusal(Some(form), StatusCode::BAD_REQUEST, &format!("not counted: {why}"))
+                refusal(Some(form), StatusCode::BAD_REQUEST, &format!("rejected data points: {why}"))
             }
             Some(_) | None => (
                 StatusCode::NO_CONTENT,
@@ -77,8 +78,8 @@ pub fn success(form: BodyFormat, reported: &IngestProgress) -> Response {
     }
 }
 
-/// Builds the response to lineage events. A relay passes the losses from the client's earlier requests in
-/// `earlier_losses`.
+/// Builds the HTTP response to a request with lineage events. A relay sets `earlier_losses` to a description
+/// of the events that were lost from the same client's earlier requests.
 #[must_use]
 pub fn events_response(outcome: &EventsOutcome, earlier_losses: Option<String>) -> Response {
     let losses = (!outcome.losses.is_empty()).then(|| outcome.losses.to_string());
@@ -92,7 +93,8 @@ pub fn events_response(outcome: &EventsOutcome, earlier_losses: Option<String>) 
     }
 }
 
-/// Adds the fields that OpenLineage's batch endpoint requires.
+/// Builds the success response to a request with lineage events, including the fields that OpenLineage's
+/// batch endpoint requires.
 fn lineage_success(ingested: &IngestOutcome, losses: Option<String>) -> Response {
     let (mut body, successful, failed) =
         (counts_json(ingested), ingested.accepted, ingested.rejected.values().sum::<u64>());
@@ -136,7 +138,7 @@ fn warning(ingested: &IngestOutcome) -> Option<String> {
 
 fn otlp_success(format: OtlpFormat, ingested: &IngestOutcome) -> Response {
     let rejected: u64 = ingested.rejected.values().sum();
-    let refused = ingested.describe_refused_points().map(|why| format!("not counted: {why}"));
+    let refused = ingested.describe_refused_points().map(|why| format!("rejected data points: {why}"));
     let reported: Vec<String> = refused.into_iter().chain(warning(ingested)).collect();
     // In OTLP, a message with zero rejected points is a warning.
     let partial_success = (!reported.is_empty()).then(|| ExportMetricsPartialSuccess {

@@ -121,7 +121,7 @@ async fn rejected_points_are_reported_in_the_request_format() {
     let (router, _) = routes(monitor.clone());
     let response = post(&router, "/v1/metrics", &[JSON], gauge(&[1, 60_000])).await;
     assert_eq!(response.status(), StatusCode::OK);
-    let reported = r#"{"partialSuccess":{"errorMessage":"not counted: 1 future (open_slots of \"unknown_service\": the timestamp is "#;
+    let reported = r#"{"partialSuccess":{"errorMessage":"rejected data points: 1 future (open_slots of \"unknown_service\": the timestamp is "#;
     let answer = text(response).await;
     assert!(answer.starts_with(reported) && answer.ends_with(r#""rejectedDataPoints":"1"}}"#), "{answer}");
 
@@ -582,8 +582,7 @@ async fn a_heartbeat_is_rejected_if_the_relay_name_is_too_long() {
     }
 }
 
-/// Closes the first window and returns the sources that cannot be treated as silent because samples may be
-/// missing.
+/// Closes the first window and returns the sources from which the replica may have lost samples in it.
 async fn incomplete_sources(monitor: &MonitorHandle) -> Vec<String> {
     let closed = monitor.close(WindowIndex::containing(NOW, WINDOW)).await.expect("it is open");
     closed.unseen.unheard.iter().map(ToString::to_string).collect()

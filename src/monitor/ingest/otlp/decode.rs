@@ -104,8 +104,8 @@ pub fn decode_within(
     }
 }
 
-/// Returns the assembled batch. If it has no valid points, looks for an unknown field that may be the cause
-/// and reports it to the client.
+/// Returns the assembled batch of data points. If the batch has no valid points, calls `find_unknown` to look
+/// for an unrecognized field in the request that may be the cause, and reports that field to the client.
 fn finish(assembler: Assembler<'_>, find_unknown: impl Fn() -> Option<String>) -> Result<Batch, String> {
     let mut batch = assembler.finish();
     if batch.is_empty() && batch.refused().is_empty() {

@@ -25,9 +25,9 @@ use quorate_monitor::{MetricKind, RefusalReason, Temporality};
 /// A byte order mark, which some clients write before the text.
 const BYTE_ORDER_MARK: &[u8] = &[0xef, 0xbb, 0xbf];
 
-/// The maximum number of objects and lists in a body, enough for 10,000 points with 20 attributes each. Each
-/// can be as short as two bytes of JSON yet use about 300 bytes of memory, because an object may be written
-/// as a list of its fields.
+/// The maximum number of JSON objects and lists in a body, enough for 10,000 points with 20 attributes each.
+/// The limit bounds memory use, because an object or list can be as short as two bytes of JSON yet need about
+/// 300 bytes once parsed.
 const MAX_OBJECTS: usize = 500_000;
 
 pub(super) fn parse(body: &[u8]) -> Result<ExportRequest, serde_json::Error> {

@@ -362,7 +362,8 @@ fn a_summary_is_a_distribution_and_a_gauge_for_each_quantile() {
     assert_eq!(batch.refused(), &BTreeMap::from([(RefusalReason::NotFinite, 1)]));
 }
 
-/// Each empty element is two or three bytes in the body, but hundreds of bytes in memory.
+/// Checks bodies made of many empty elements. Each such element is two or three bytes in the body, but would
+/// need hundreds of bytes in memory.
 #[test]
 fn a_small_body_cannot_cause_large_allocations() {
     let points = |points: &str| {

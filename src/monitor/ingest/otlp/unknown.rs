@@ -13,8 +13,8 @@ use std::fmt;
 use crate::body::wire::FieldReader;
 use quorate_runtime::config_file::closest_name;
 
-/// The maximum length of a searched path. Attribute values can nest without limit, and the search is
-/// recursive.
+/// The maximum nesting depth to which a request is searched for unknown fields. Attribute values can nest
+/// without limit, and the search is recursive.
 const MAX_STEPS: usize = 32;
 
 /// The maximum number of characters of a client's key that an error repeats.
@@ -38,7 +38,7 @@ pub(super) fn find_in_protobuf(body: &[u8]) -> Option<String> {
     search.finish()
 }
 
-/// The OTLP messages that are searched.
+/// The OTLP message types that are searched for unknown fields.
 #[derive(Clone, Copy)]
 enum OtlpMessage {
     Request,
@@ -49,7 +49,8 @@ enum OtlpMessage {
     Metric,
     /// A gauge, sum, histogram or summary. The decoders read the same fields in all of them.
     Data,
-    /// A data point of any type. Its protobuf numbers depend on the type, so only JSON is searched.
+    /// A data point of any metric type. Its protobuf field numbers depend on that type, so it is searched for
+    /// unknown fields only in JSON.
     Point,
     KeyValue,
     AnyValue,
@@ -57,7 +58,8 @@ enum OtlpMessage {
     KeyValueList,
 }
 
-/// A field's JSON key, its protobuf number, and its message type if the search enters it.
+/// The definition of an OTLP field: its JSON key, its protobuf field number, and its message type if that
+/// nested message is also searched for unknown fields.
 type FieldDefinition = (&'static str, u32, Option<OtlpMessage>);
 
 impl OtlpMessage {

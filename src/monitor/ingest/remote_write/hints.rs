@@ -9,20 +9,23 @@ use quorate_documents::{
     policy::{Condition, Selector, Statistic},
 };
 
-/// The metrics that policies or targets read as a different type than their names suggest.
+/// The metrics whose names suggest one type (counter or gauge), but which policies or targets use as the
+/// other type.
 ///
 /// Other metrics are not stored, so the map is empty in most clusters and the per-series lookup is cheap.
 #[derive(Debug, Default, PartialEq)]
 pub struct TypeHints(BTreeMap<String, MetricUsage>);
 
-/// How selectors read one metric, for any source and for specific sources.
+/// Whether policies and targets use one metric as a counter or as a gauge. Selectors that name a source are
+/// recorded separately from those that match any source.
 #[derive(Debug, Default, PartialEq)]
 struct MetricUsage {
     any_source: TypeUsage,
     by_source: BTreeMap<String, TypeUsage>,
 }
 
-/// Whether a metric is read as the type that its name suggests, as the other type, or both.
+/// Whether policies use a metric as the type (counter or gauge) that its name suggests, as the other type, or
+/// as both.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct TypeUsage {
     as_named: bool,
@@ -30,7 +33,8 @@ struct TypeUsage {
 }
 
 impl TypeHints {
-    /// Collects the hints of all policies, template instances and targets.
+    /// Collects the metric types (counter or gauge) that the genesis's policies, template instances and
+    /// targets imply.
     #[must_use]
     pub fn from_genesis(genesis: &Genesis) -> Self {
         let mut hints = Self::default();

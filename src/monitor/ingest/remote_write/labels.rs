@@ -24,8 +24,8 @@ pub(super) struct SeriesLabels<'a> {
     /// The metric name, or empty if the series has none.
     pub(super) name: &'a str,
     pub(super) job: Option<&'a str>,
-    /// The other labels. At most one more than the limit is stored, which is enough for the assembler to
-    /// reject the series.
+    /// The labels other than the metric name and `job`. At most one more than the maximum number of
+    /// attributes is stored, which is enough to detect that the series must be rejected.
     pub(super) attributes: Vec<(&'a str, &'a str)>,
     /// Whether any label is invalid or duplicated (REMOTE-2).
     pub(super) has_invalid_label: bool,
@@ -88,8 +88,8 @@ fn leading_short_labels(series: &[u8]) -> &str {
     std::str::from_utf8(&series[..length]).unwrap_or_default()
 }
 
-/// Returns the end offsets of the name and the value, if the first field is a label of under 128 bytes with
-/// only a name and a value.
+/// Parses the first protobuf field in `fields` if it is a short label: under 128 bytes, with only a name and
+/// a value. Returns the offsets at which the name and the value end.
 #[inline]
 fn short_label(fields: &[u8]) -> Option<(usize, usize)> {
     let &[FIELD_1_TAG, length @ 0..=0x7f, FIELD_1_TAG, name_length, ..] = fields else { return None };

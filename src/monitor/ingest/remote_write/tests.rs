@@ -24,7 +24,8 @@ use quorate_monitor::{
 };
 use quorate_types::{Millis, Quantity, SecretKey, SourceId, TargetId, UnixMillis, WindowIndex};
 
-/// The messages as `prompb` defines them, encoded by another library.
+/// The remote write messages as Prometheus' `prompb` package defines them. They are encoded by an independent
+/// protobuf library, to test the decoder against it.
 mod reference {
     #[derive(Clone, PartialEq, prost::Message)]
     pub(super) struct PrompbWriteRequest {
@@ -344,9 +345,10 @@ fn a_declared_type_outranks_the_policies() {
     assert!(is_counter(&DecodeContext { rules: Rules::Two, ..context }, &gauge, Vec::new()));
 }
 
-/// The bodies mimic these exporters' source code. Vector writes metadata after the samples, and orders labels
-/// and series by their first sample. The OpenTelemetry Collector writes unordered series, a metric for the
-/// resource, and metadata in a separate request.
+/// The request bodies mimic what Vector and the OpenTelemetry Collector send, according to their source code.
+/// Vector writes metadata after the samples, and orders labels and series by their first sample. The
+/// OpenTelemetry Collector writes unordered series, a metric for the resource, and metadata in a separate
+/// request.
 #[test]
 fn collector_and_vector_requests_give_correct_totals() {
     let reported =

@@ -22,7 +22,8 @@ const MAX_NAMES: usize = 10_000;
 pub(crate) struct DeclaredTypes {
     /// The metrics whose declared type differs from the one that their name suggests.
     exceptions: BTreeSet<String>,
-    /// The metrics whose declared type agrees with their name, which a policy must not override (REMOTE-7).
+    /// The metrics whose declared type is the one that their name suggests. A policy must not override such a
+    /// type (REMOTE-7).
     confirmed: BTreeSet<String>,
 }
 
@@ -57,7 +58,7 @@ impl DeclaredTypes {
     }
 }
 
-/// The metadata of every client. Clones share it.
+/// The metric types that each Prometheus remote-write client has declared. Clones share the same data.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MetricTypes(Arc<Mutex<BTreeMap<Option<AllowedSources>, Arc<DeclaredTypes>>>>);
 

@@ -82,7 +82,7 @@ fn a_switch_is_paused_and_resumed() {
     }
 }
 
-/// The bounds are 2 to 10 and the maximum step is 4, as for the pool above.
+/// The number target has bounds of 2 to 10 and a maximum step of 4.
 #[test]
 fn a_number_keeps_to_its_bounds_steps_and_controls_like_slots() {
     let number = |value| DesiredState::Number { value };

@@ -12,7 +12,7 @@ use quorate_api::tokens::scopes_for;
 
 /// The authentication errors that every token-protected path can return.
 pub(super) const AUTH_ERRORS: [(u16, &str); 2] =
-    [(401, "The token is missing, unknown or expired"), (403, "The token lacks the scope")];
+    [(401, "The token is missing, unknown or expired"), (403, "The token lacks the scope that this operation requires")];
 
 /// A builder for the OpenAPI document.
 pub(crate) struct OpenApiBuilder {

@@ -45,7 +45,7 @@ pub(super) fn describe(document: &mut OpenApiBuilder) {
     let write =
         document.post("/api/v1/write", "Post metrics as Prometheus remote write 1.0").request_body(&protobuf);
     add_error_responses(write.response(204, "Accepted", json!({})), &metrics_errors(503), json!({}));
-    describe_samples(document.post("/v1/samples", "Post plain samples"));
+    describe_samples(document.post("/v1/samples", "Post metric samples as plain JSON"));
     describe_lineage(document.post(LINEAGE_PATHS[0], "Post an OpenLineage event"));
     describe_lineage(document.post(LINEAGE_PATHS[1], "Post a list of OpenLineage events"));
     let mut heartbeats = document.post(
@@ -58,12 +58,12 @@ pub(super) fn describe(document: &mut OpenApiBuilder) {
         .request_body(&json!({"application/json": {"schema": body}}))
         .response(200, "Accepted", json!({"application/json": {"schema": answer}}))
         .error_responses(&[
-            (400, "The body is not a heartbeat"),
+            (400, "The body is not a valid relay heartbeat"),
             (408, "The body did not arrive in time"),
             (413, "The body is too large"),
             (503, "The ingest queue is full"),
         ]);
-    let mut forget = document.post(FORGET_PATH, "Stop waiting for a relay that will not return");
+    let mut forget = document.post(FORGET_PATH, "Stop waiting for telemetry from a relay that was permanently shut down");
     let (body, answer) = (forget.schema::<ForgetRelay>(), forget.schema::<ForgetRelayResponse>());
     forget
         .request_body(&json!({"application/json": {"schema": body}}))
@@ -105,7 +105,7 @@ fn describe_samples(mut operation: OperationBuilder<'_>) {
             "name": {"type": "string"},
             "at_ms": whole,
             "start_ms": whole,
-            "value": {"type": ["number", "string"], "description": "A string value is exact to 9 decimal places"},
+            "value": {"type": ["number", "string"], "description": "A value sent as a decimal string is parsed exactly, up to 9 decimal places"},
             "kind": {"enum": ["gauge", "counter", "increase"]},
             "attributes": {"type": "object", "additionalProperties": {"type": ["string", "boolean", "integer"]}},
         },
@@ -154,13 +154,14 @@ fn describe_lineage(operation: OperationBuilder<'_>) {
     let [malformed, slow, large, ..] = metrics_errors(429);
     let foreign = (422, "The token is not authorized for the source `lineage`, or the cluster runs rules 1");
     let full =
-        (429, "The ingest queue is full. No `Retry-After` is sent, because it would block the client's task");
+        (429, "The ingest queue is full. No `Retry-After` is sent, because an OpenLineage client would wait \
+             that long and delay the workflow task that it runs in");
     let error = json!({"application/json": {"schema": {"$ref": "#/components/schemas/Error"}}});
     let (mut taken, count) = (ingest_counts_content(), json!({"type": "integer", "minimum": 0}));
     let fields = &mut taken["application/json"]["schema"]["properties"];
     fields["status"] = json!({"type": "string", "enum": ["success", "partial_success"]});
-    fields["lost"] = json!({"type": "string", "description": "The data sets whose state is unknown because events were lost. A relay also includes losses from \
-         earlier requests."});
+    fields["lost"] = json!({"type": "string", "description": "The data sets whose hazards cannot be determined because events were lost. A response from a \
+         relay also lists losses from earlier requests."});
     fields["summary"] = json!({"type": "object", "properties": {
         "received": count, "successful": count, "failed": count, "retriable": count, "non_retriable": count,
     }});

@@ -21,7 +21,8 @@ use rustls::{
 
 use crate::secret_file::{SecretFileError, open_secret};
 
-/// The maximum size of a token file, which has one token or one per replica of a committee.
+/// The maximum size of a token file. Such a file holds either a single token, or one token for each replica
+/// of a committee.
 const MAX_TOKEN_FILE_BYTES: u64 = 64 * 1024;
 
 /// The connection settings that every client command accepts. The default trusts the system's certificate
@@ -241,7 +242,7 @@ mod tests {
             ("https://10.0.0.1:8100\n", 0o600, ":1: expected a token, or an address"),
             ("ftp://10.0.0.1 token\n", 0o600, ":1: expected a token, or an address"),
             ("to\u{e9}ken\n", 0o600, ":1: expected a token, or an address"),
-            ("token\n", 0o644, ": chmod 600 "),
+            ("token\n", 0o644, ": run chmod 600 "),
         ];
         for (text, mode, words) in rows {
             let (_directory, path) = write_token_file(text, mode);

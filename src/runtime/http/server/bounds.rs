@@ -15,9 +15,9 @@ pub const MAX_CONNECTIONS: usize = 768;
 /// because a single host can own the whole prefix.
 pub const MAX_CONNECTIONS_PER_ADDRESS: usize = 256;
 
-/// The maximum number of rejected connections for which the server waits for a request before responding
-/// with 503. Beyond this, plain HTTP clients get the response before they send a request, and TLS connections
-/// are just closed.
+/// The maximum number of over-limit connections for which the server waits for a request before responding
+/// with 503. Further over-limit connections are handled at once: plain HTTP clients get the 503 before they
+/// send a request, and TLS connections are closed.
 pub const MAX_PENDING_REJECTIONS: usize = 64;
 
 /// The timeout for a TLS handshake: enough for two round trips and a signature over a poor network.
@@ -51,7 +51,8 @@ pub const ANSWER_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum time for a client to read a whole response. The largest responses are 4 MB of plans.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The maximum length of a request target. The API's own targets are at most a few hundred bytes.
+/// The maximum length of a request target (the URL's path and query). Those of the API are at most a few
+/// hundred bytes.
 pub const MAX_TARGET_BYTES: usize = 8 * 1024;
 
 /// The maximum size of a request head, including the request line. Browsers and proxies send at most a few

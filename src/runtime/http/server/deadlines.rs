@@ -38,7 +38,7 @@ enum ConnectionPhase {
     Idle,
 }
 
-/// The timestamps of response data that the client has not read yet.
+/// The timing of a response write that is blocked because the client has not read earlier data.
 #[derive(Clone, Copy, Debug)]
 struct BlockedWrite {
     since: Instant,

@@ -22,8 +22,9 @@ use quorate_types::{
 /// The probability, per mille, that a received message triggers an accusation.
 const ACCUSATIONS_PER_MILLE: u64 = 20;
 
-/// The exclusive upper bound on the index of the signature that the adversary falsely claims is invalid. It
-/// is slightly more than the number of signatures in a simulated certificate.
+/// The exclusive upper bound on the signature index that the adversary picks when it falsely claims that a
+/// signature in a certificate is invalid. The bound is slightly above the number of signatures in a simulated
+/// certificate.
 const MAX_SIGNATURE_INDEX: u64 = 24;
 
 /// The maximum number of accusations per run.

@@ -18,19 +18,22 @@ pub(super) struct FalseGenesis {
     genesis: QuorumCertificate,
     received_block: bool,
     received_certificate: bool,
-    /// The latest block that it proposed on top of the false genesis.
+    /// The adversary's latest proposed block. It extends an ordinary block that the adversary pretends is
+    /// genesis.
     last_proposed: Option<Arc<Block>>,
 }
 
 impl FalseGenesis {
-    /// Creates the adversary. Until it receives a block, its false genesis is a block that does not exist.
+    /// Creates an adversary that pretends that the first block it receives is genesis. Until then, it uses a
+    /// block that does not exist.
     pub(super) fn new(signer: AdversarySigner) -> Self {
         let mut genesis = QuorumCertificate::genesis(&signer.config.committee);
         genesis.block = Digest::of(b"nobody has this block");
         Self { signer, genesis, received_block: false, received_certificate: false, last_proposed: None }
     }
 
-    /// Returns a proposal with the same payload and view that extends the false genesis.
+    /// Returns a proposal with the payload and view of `honest` that extends the block that the adversary
+    /// pretends is genesis.
     fn proposal(&mut self, honest: &Proposal) -> Proposal {
         let (view, payload) = (honest.block.view(), honest.block.payload().clone());
         let same_view = self.last_proposed.take().filter(|block| block.view() == view);

@@ -63,8 +63,8 @@ impl Forger {
         })
     }
 
-    /// Returns the signature with R replaced by a small-order point or a non-canonical encoding of one. S is
-    /// unchanged or zero.
+    /// Returns the Ed25519 signature (R, S) with R replaced by a small-order point or a non-canonical
+    /// encoding of one. S is unchanged or zero.
     fn with_small_order_r(&mut self, signature: Signature) -> Signature {
         let mut bytes = *signature.as_bytes();
         bytes[..32].copy_from_slice(bad_key(&mut self.stream).as_bytes());
@@ -74,7 +74,8 @@ impl Forger {
         Signature::from_bytes(bytes)
     }
 
-    /// Builds a timeout or proposal that enters its view with a forged timeout certificate.
+    /// Builds a timeout or proposal that justifies its view with a forged timeout certificate for the
+    /// previous view.
     fn forge_view_entry(&mut self) -> Option<Message> {
         let tc = self.timeout_certificate()?;
         let (view, high_qc) = (tc.view.next(), tc.high_qc.clone());
@@ -181,8 +182,8 @@ impl Forger {
     }
 }
 
-/// Returns the signature with S replaced by S + L. It still satisfies the verification equation but is not
-/// canonical.
+/// Returns the Ed25519 signature (R, S) with the group order added to S. The result still satisfies the
+/// verification equation but is not canonical.
 fn with_larger_s(signature: Signature) -> Signature {
     let mut bytes = *signature.as_bytes();
     let mut carry = 0_u16;

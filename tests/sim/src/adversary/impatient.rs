@@ -26,8 +26,8 @@ impl ImpatientReplica {
         Self { signer, memory: MessageHistory::default(), last_timeout_view: View::ZERO, extra: Vec::new() }
     }
 
-    /// Returns the timeout certificate of the latest view with timeouts, if the received timeouts plus its
-    /// own form a quorum.
+    /// Builds a timeout certificate for the latest view that any peer has timed out. Returns `None` unless
+    /// the received timeouts and the adversary's own form a quorum.
     fn timeout_certificate(&self) -> Option<TimeoutCertificate> {
         let ReceivedTimeouts { view, signed: mut timeouts, highest: high_qc } =
             self.memory.newest_timeouts()?;

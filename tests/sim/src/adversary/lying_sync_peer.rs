@@ -27,7 +27,7 @@ use quorate_types::{Digest, InclusionProof, ReplicaIndex, View};
 /// The length of the longest fabricated chain, which exceeds the limit for one response.
 const OVERSIZED_CHAIN_LENGTH: usize = 200;
 
-/// The number of certified checkpoints that it keeps for replaying later.
+/// The number of certified checkpoints that the adversary keeps in order to replay them later.
 const REMEMBERED_CHECKPOINTS: usize = 8;
 
 /// An adversary that serves invalid blocks, checkpoints and snapshot chunks.
@@ -37,10 +37,12 @@ pub(super) struct LyingSyncPeer {
     stream: Stream,
     memory: MessageHistory,
     inventor: CommandFabricator,
-    /// The latest honest response from its core, used for unsolicited responses.
+    /// The latest honest block response from the adversary's consensus core. The adversary resends it to
+    /// peers that did not request it.
     last_honest_response: Option<BlockResponse>,
     checkpoints: VecDeque<StableCheckpoint>,
-    /// The previous request that it answered with `Gone`.
+    /// The previous catch-up request to which the adversary falsely replied that the data was pruned
+    /// (`Gone`).
     previous_request: Option<CatchUpRequest>,
     extra: Vec<AddressedPayload>,
 }

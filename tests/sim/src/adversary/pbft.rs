@@ -35,8 +35,8 @@ pub(super) enum PbftAttack {
     TwoVotes,
     /// Lets a single honest replica commit, and omits all prepared and decided blocks from its view changes.
     HiddenCommit,
-    /// Starts new views with the least up-to-date view changes, and proposes other blocks than the protocol
-    /// requires.
+    /// Starts new views from the least up-to-date view-change messages, and proposes different blocks than
+    /// the protocol requires.
     StaleView,
     /// Sends a view change for every view before it starts, and withholds its votes.
     Impatience,
@@ -88,14 +88,14 @@ pub(super) struct PbftAdversary {
     stream: Stream,
     memory: MessageHistory,
     inventor: CommandFabricator,
-    /// For each slot in which it proposed, the conflicting proposal and the peers that received only that
-    /// one.
+    /// For each view and height at which the adversary proposed a block: its second, conflicting proposal,
+    /// and the peers that received only that second proposal.
     conflicting: BTreeMap<(View, Height), (PrePrepare, Vec<ReplicaIndex>)>,
     /// The latest view change from each replica.
     changes: BTreeMap<ReplicaIndex, ViewChange>,
     victim: (View, Option<ReplicaIndex>),
     requested_view: View,
-    /// The digests of the commands that it omits.
+    /// The digests of the commands that the adversary leaves out of its blocks.
     left_out: BTreeSet<Digest>,
     /// The latest proposed block received for each height.
     proposed_blocks: BTreeMap<Height, Arc<Block>>,

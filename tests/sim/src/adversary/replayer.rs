@@ -21,10 +21,11 @@ use quorate_types::{Digest, ReplicaIndex, Signature};
 /// The probability, per mille, that a received message triggers a replay.
 const REPLAYS_PER_MILLE: u64 = 300;
 
-/// The probability, per mille, that a block it proposes contains already ordered commands.
+/// The probability, per mille, that a block that the adversary proposes repeats commands that were already
+/// ordered.
 const ORDERED_AGAIN_PER_MILLE: u64 = 300;
 
-/// The maximum number of commands that it stores for replay.
+/// The maximum number of commands that the adversary stores for replay.
 const MAX_STORED_COMMANDS: usize = 64;
 
 /// An adversary that replays received messages.

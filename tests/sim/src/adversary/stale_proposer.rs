@@ -17,7 +17,7 @@ use crate::rng::Stream;
 use quorate_consensus::{Block, Message, Payload, Proposal, QuorumCertificate, TimeoutCertificate};
 use quorate_types::{Protocol, ReplicaIndex};
 
-/// The maximum number of old certificates that it keeps.
+/// The maximum number of old quorum certificates that the adversary keeps.
 const MAX_OLD_CERTIFICATES: usize = 16;
 
 /// An adversary whose proposals extend old certificates.

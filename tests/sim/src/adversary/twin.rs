@@ -9,7 +9,7 @@ use crate::wire::{SimMessage, WirePayload};
 use quorate_consensus::{Command, Config, Input};
 use quorate_types::ReplicaIndex;
 
-/// One of the two replica instances that make up a twin.
+/// One of the two instances of a twin, which is an adversary that runs two replicas with the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TwinSide {
     /// The first instance.
@@ -30,7 +30,7 @@ pub(super) struct Twin {
     left: Puppet,
     right: Puppet,
     sides: TwinSchedule,
-    /// The index of the current partition in `sides`.
+    /// The index of the network partition that currently applies, in the schedule `sides`.
     current: usize,
 }
 
@@ -51,8 +51,8 @@ impl Twin {
         self.sides.get(self.current + 1).map(|(from_ms, _)| *from_ms)
     }
 
-    /// Advances to the partition that applies at `now_ms`. A peer that changes sides is connected to its new
-    /// side.
+    /// Advances to the network partition that is scheduled for `now_ms`. A peer that the new partition
+    /// assigns to the adversary's other instance is connected to that instance.
     fn advance_partition(&mut self, now_ms: u64) {
         while self.next_partition_ms().is_some_and(|from_ms| from_ms <= now_ms) {
             let peers: Vec<_> = self.config.committee.replicas().collect();

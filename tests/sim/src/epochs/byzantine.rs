@@ -24,7 +24,7 @@ pub(super) struct ByzantineMember {
     pub(super) who: u8,
     kind: AdversaryKind,
     seed: u64,
-    /// The adversary that it runs in each epoch.
+    /// The adversary that this Byzantine member runs in each epoch, keyed by epoch.
     adversaries: BTreeMap<u64, Box<dyn Adversary>>,
     /// The latest certified checkpoint of each epoch, with its state.
     checkpoints: BTreeMap<u64, (StableCheckpoint, StateSnapshot)>,
@@ -51,7 +51,8 @@ impl ByzantineMember {
         self.adversaries.get_mut(&epoch)
     }
 
-    /// Takes the outgoing messages of all its adversaries, each with its epoch.
+    /// Takes the outgoing messages of the adversaries that this member runs in all epochs. Each message is
+    /// paired with its epoch.
     pub(super) fn take_messages(&mut self) -> Vec<(u64, SimMessage)> {
         let output = |(epoch, part): (&u64, &mut Box<dyn Adversary>)| {
             let epoch = *epoch;
@@ -60,7 +61,7 @@ impl ByzantineMember {
         self.adversaries.iter_mut().flat_map(output).collect()
     }
 
-    /// Fires the expired timers of its adversaries in all epochs.
+    /// Fires the expired timers of the adversaries that this member runs in all epochs.
     pub(super) fn wake(&mut self, now_ms: u64) {
         for part in self.adversaries.values_mut() {
             if part.next_wake_ms().is_some_and(|due_ms| due_ms <= now_ms) {

@@ -39,7 +39,7 @@ pub(super) enum EpochEvent {
     },
     Restart(u8),
     Beat,
-    /// A surviving member closes the epoch that lost its quorum.
+    /// A member that survived a quorum loss closes its epoch: it stops signing and reports its final state.
     Close(u8),
     /// The owners sign a recovery root with the surviving members.
     Recover,

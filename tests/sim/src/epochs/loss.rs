@@ -18,30 +18,33 @@ use quorate_cycle::EpochEndProof;
 use quorate_documents::root::{RecoveryPoint, VerifiedRoot};
 use quorate_types::{Digest, UnixMillis};
 
-/// The members that replace the lost ones.
+/// The new members that replace the members that fail permanently when the quorum is lost.
 const REPLACEMENT_MEMBERS: [u8; 2] = [8, 9];
 
-/// The delay from the quorum loss until each survivor closes the epoch, in milliseconds. `RECOVER_MS` is the
-/// delay until the owners have signed.
+/// For each of the two surviving members, the delay from the quorum loss until it closes the epoch (stops
+/// signing in it), in milliseconds. `RECOVER_MS` is the delay until the owners have signed a recovery root.
 const CLOSE_MS: [u64; 2] = [2_000, 5_000];
 const RECOVER_MS: u64 = 20_000;
 
-/// The delay until one lost member returns with its disk intact. It returns after the first survivor has
-/// closed the epoch, and before the second does.
+/// The delay from the quorum loss until one failed member returns with its disk intact, in milliseconds. It
+/// returns after one surviving member has closed the epoch (stopped signing in it), and before the other
+/// does.
 const RETURN_MS: u64 = 3_000;
 
 #[derive(Debug)]
 pub(super) struct QuorumLoss {
     lost: [u8; 2],
     has_started: bool,
-    /// Each survivor's signed closing statement and its state.
+    /// For each member that survived the quorum loss, its signed statement that it closed the epoch, and its
+    /// final state.
     closings: Vec<(ClosingStatement, StateSnapshot)>,
     /// The first height of the recovery epoch and the application digest at that height.
     recovery_start: Option<(u64, Digest)>,
 }
 
 impl QuorumLoss {
-    /// Chooses the lost members. The Byzantine member is one of them if it is still in the committee.
+    /// Chooses the members whose failure causes the quorum loss. The Byzantine member is one of them if it is
+    /// still in the committee.
     pub(super) fn choose_lost_members(traitor: Option<u8>) -> Self {
         let other = traitor.filter(|who| [4, 5].contains(who)).unwrap_or(5);
         Self { lost: [7, other], has_started: false, closings: Vec::new(), recovery_start: None }
@@ -83,7 +86,8 @@ impl EpochSimulation {
         self.push(RECOVER_MS, EpochEvent::Recover);
     }
 
-    /// Makes a survivor close the epoch, then crashes and restarts it.
+    /// Makes a member that survived the quorum loss close its epoch (stop signing in it), then crashes and
+    /// restarts that member.
     pub(super) fn close(&mut self, who: u8) -> Result<(), String> {
         if self.members.get(&who).is_some_and(|member| !member.is_up) {
             self.push(500, EpochEvent::Close(who));
@@ -98,7 +102,8 @@ impl EpochSimulation {
         self.start(who)
     }
 
-    /// Signs a recovery root for the latest closed state, and moves all survivors into the new epoch.
+    /// Signs a recovery root for the latest state that a surviving member reported when it closed the epoch,
+    /// and moves all surviving members into the new epoch.
     pub(super) fn recover(&mut self) -> Result<(), String> {
         let before = Arc::clone(self.actual_roots.newest());
         let closings = std::mem::take(&mut self.loss.closings);
@@ -136,8 +141,8 @@ impl EpochSimulation {
         Ok(())
     }
 
-    /// Returns whether `state` is the expected application digest at this height. It may also be the initial
-    /// state of a recovery epoch that starts at this height.
+    /// Returns whether `state` is the application digest after the block at this height, or the initial
+    /// digest of a recovery epoch that starts at this height.
     pub(super) fn is_state_at(&self, height: u64, state: Digest) -> bool {
         self.applied.get(&height).is_some_and(|(_, known)| *known == state)
             || self.loss.recovery_start == Some((height, state))

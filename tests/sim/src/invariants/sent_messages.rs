@@ -17,10 +17,11 @@ use quorate_types::{Digest, Height, Protocol, PublicKey, ReplicaIndex, View, Win
 pub(super) struct SentMessages {
     votes: BTreeMap<View, (Height, BlockId)>,
     proposals: BTreeMap<View, BlockId>,
-    /// For each view that it timed out, the view of the highest certificate in that timeout.
+    /// For each view that the replica timed out, the view of the highest quorum certificate in its timeout
+    /// message.
     pub(super) timeouts: BTreeMap<View, View>,
-    /// The view at which the replica is locked. Each block that it voted for has a parent, which carries a
-    /// certificate. The lock is the highest view of those certificates.
+    /// The view at which the replica is locked: the highest view of any certificate carried by the parent of
+    /// a block that the replica voted for.
     lock: View,
     endorsed: BTreeMap<EndorsementSubject, Digest>,
     reports: BTreeMap<WindowIndex, Digest>,

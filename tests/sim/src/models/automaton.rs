@@ -81,11 +81,11 @@ pub struct ModelReplica {
     pub core: Core,
     /// The committed blocks, lowest first.
     pub committed: Vec<BlockId>,
-    /// The unanswered block request, as the peer's index and the message ID.
+    /// The replica's unanswered block request, if any, as the index of the requested peer and the message ID.
     pub asked: Option<(u8, u32)>,
     /// The number of times the replica has restarted.
     pub restarts: u8,
-    /// The number of commands that its client has submitted.
+    /// The number of commands that this replica's client has submitted.
     pub commands: u32,
     journal: Vec<ConsensusRecord>,
 }

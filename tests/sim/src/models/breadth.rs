@@ -48,14 +48,16 @@ pub struct HotStuffBound {
     pub byzantine: Vec<u8>,
     /// The last view in which replicas send messages.
     pub views: u64,
-    /// The number of initial views that must each certify a child of the previous block. The search leaves
-    /// such a view only once that certificate exists, whether or not any replica has received it.
+    /// The number of views at the start of the search in which a child of the previous block must be
+    /// certified. The search moves past such a view only once that certificate can be formed, even if no
+    /// replica has received it.
     pub certified_views: u64,
     /// The maximum number of times each honest replica may crash and restart with its journal.
     pub restarts: u8,
     /// An injected bug: this replica may crash once and restart without its journal.
     pub forgets: Option<u8>,
-    /// Whether replicas with equal locks are treated as equal at the start of a view.
+    /// Whether the search merges replica states that have the same lock at the start of a view, to reduce the
+    /// number of states.
     pub merges: bool,
     /// The maximum number of states to visit.
     pub most_states: usize,
@@ -114,7 +116,7 @@ struct ReplicaEntry {
 struct GlobalState {
     /// The view in which replicas currently send.
     view: View,
-    /// The ID of the messages still deliverable from earlier views.
+    /// The ID of the set of messages from earlier views that can still be delivered.
     past: u32,
     replicas: [ReplicaEntry; REPLICAS as usize],
 }
@@ -131,11 +133,13 @@ impl SentMessageIds {
     }
 }
 
-/// The certificates and proposals that remain deliverable from closed views.
+/// The certificates and proposals that can still be delivered from views that the search has finished
+/// exploring.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct ClosedViews {
     certified: BTreeMap<View, QuorumCertificate>,
-    /// The timeout certificates of the last closed view. Earlier ones have no effect.
+    /// The timeout certificates of the last view that the search has finished exploring. Those of earlier
+    /// views have no effect.
     timed_out: Vec<TimeoutCertificate>,
     /// Proposals of certified blocks.
     proposals: Vec<(u8, u32)>,
@@ -158,7 +162,8 @@ struct DeliverableMessages {
     broken: Option<String>,
 }
 
-/// The possible steps of one replica: the final event, the resulting state and the ID of its sent messages.
+/// The possible steps of one replica. Each has the event that ends the step, the resulting state, and the ID
+/// of the set of messages that the replica has sent.
 type ReplicaSteps = Rc<[(ModelEvent, ReplicaStateId, u32)]>;
 
 #[derive(Debug)]
@@ -244,8 +249,8 @@ impl HotStuffSearch {
         self.explored.complete = self.explored.violation.is_none();
     }
 
-    /// Signs as any replica. The model holds all keys, but only requests signatures that were or could be
-    /// made.
+    /// Signs a statement with the key of replica `at`. The model holds all keys, but signs only what an
+    /// honest replica has signed or a Byzantine replica could sign.
     fn sign(&self, at: u8, statement: Vec<u8>) -> Signature {
         let mut signatures = self.signatures.borrow_mut();
         *signatures.entry((at, statement)).or_insert_with_key(|(at, statement)| key(*at).sign(statement))
@@ -281,7 +286,7 @@ impl HotStuffSearch {
         }
     }
 
-    /// Closes the current view and returns the state at the start of the next one.
+    /// Finishes exploring the current view, and returns the global state at the start of the next view.
     fn close_view(&mut self, whole: &GlobalState, received: &DeliverableMessages) -> GlobalState {
         let view = whole.view;
         let mut past = ClosedViews { certified: received.certified.clone(), ..ClosedViews::default() };
@@ -404,7 +409,8 @@ impl HotStuffSearch {
         steps
     }
 
-    /// Records the first violation. Callers that have the trace add it later.
+    /// Stores the invariant violation `broken`, unless one is already stored. The trace that led to it is
+    /// added later by the caller.
     fn record_violation(&mut self, broken: Option<String>) {
         let kept = self.explored.violation.take();
         self.explored.violation = kept.or(broken.map(|what| (what, Vec::new())));

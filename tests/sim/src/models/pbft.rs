@@ -46,11 +46,12 @@ pub struct PbftBound {
 /// The statistics of a PBFT search.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PbftSearchStats {
-    /// The number of distinct sets of statements.
+    /// The number of distinct global states. A global state is the set of statements that the replicas have
+    /// sent.
     pub states: usize,
     /// The number of distinct single-replica states.
     pub local_states: usize,
-    /// The number of states in which the last height is decided.
+    /// The number of global states in which the highest height within the search bound is decided.
     pub with_all_decided: usize,
     /// The number of states in which a decided block is decided again in a later view.
     pub with_carried_over: usize,
@@ -78,10 +79,11 @@ struct PbftSearch<'a> {
     automaton: Automaton,
     network: DeliveryCache,
     starts: BTreeMap<u8, Reaction>,
-    /// Cached reactions, keyed by state and delivery.
+    /// Each replica state's cached response to a delivery of messages, keyed by the state's ID and the
+    /// delivery's ID.
     reactions: BTreeMap<(ReplicaStateId, usize), Option<Reaction>>,
-    /// A replica's possible statement sets after its next step, keyed by its available deliveries and its
-    /// current statements.
+    /// A cache of the sets of statements that a replica can have sent after its next step. The key is the IDs
+    /// of the messages that can be delivered to it, and the statements that it has sent so far.
     successors: BTreeMap<(Vec<usize>, StatementSet), Vec<StatementSet>>,
 }
 
@@ -140,7 +142,8 @@ impl<'a> PbftSearch<'a> {
         search
     }
 
-    /// Returns the statement sets that a replica can have after it next sends something new.
+    /// Returns each possible set of all statements that a replica has sent, just after it sends its next new
+    /// statement.
     fn successors(
         &mut self,
         at: u8,

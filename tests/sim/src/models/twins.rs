@@ -28,22 +28,25 @@ use super::{
 use quorate_consensus::{BlockId, Slot};
 use quorate_types::{Millis, Protocol};
 
-/// The maximum number of timer rounds until a healed cluster of four commits. In that time each replica leads
-/// a view, and a restored link lets a lagging replica catch up.
+/// The maximum number of times that all timers may expire before a cluster of four commits after its
+/// partition has healed. In that time each replica leads a view, and a restored link lets a lagging replica
+/// catch up.
 const MAX_TIMER_ROUNDS: u8 = 24;
 
-/// The parameters and limits of a twins enumeration.
+/// The parameters and limits of an exhaustive search over network partitions with twins (replicas that run as
+/// two processes with one key).
 #[derive(Clone, Debug)]
 pub struct TwinsBound {
     /// The consensus protocol.
     pub protocol: Protocol,
-    /// The indices of the replicas that run as twins.
+    /// The indices of the replicas that run as twins: two processes with the same key.
     pub twins: Vec<u8>,
     /// The number of stages (views, or in PBFT also heights) for which every partition is tried.
     pub stages: u32,
 }
 
-/// The statistics and result of a twins enumeration.
+/// The statistics and result of an exhaustive search over network partitions with twins (replicas that run as
+/// two processes with one key).
 #[derive(Clone, Debug, Default)]
 pub struct TwinsResult {
     /// The number of scripts (sequences of partitions, one per stage) that were covered.
@@ -58,14 +61,16 @@ pub struct TwinsResult {
     pub local_states: usize,
     /// The number of final states in which a block from the partitioned part of the run was committed.
     pub with_commits: u64,
-    /// The number of partition choices at which two honest replicas were locked on conflicting blocks.
+    /// The number of states in which the search chose a network partition while two honest replicas were
+    /// locked on conflicting blocks.
     pub with_forks: u64,
     /// The number of final states in which an honest replica's lock on a block had been abandoned after it
     /// conflicted with another honest replica's lock.
     pub with_unlocks: u64,
-    /// The number of final states in which twins had signed conflicting votes.
+    /// The number of final states in which two processes that share a key had signed conflicting votes.
     pub with_contradictions: u64,
-    /// The first violation and its script, which lists the processes on the first side for each stage.
+    /// The first invariant violation, and the sequence of network partitions that led to it. Each partition
+    /// is given as the list of processes on one side.
     pub violation: Option<(String, Vec<Vec<usize>>)>,
 }
 
@@ -86,14 +91,16 @@ struct TwinsState {
     processes: Vec<ReplicaStateId>,
     /// The messages in flight: sending process, recipient and message ID.
     in_flight: VecDeque<(usize, Option<u8>, u32)>,
-    /// The partition of each scripted stage, as a bit mask of the processes on the second side.
+    /// The network partition that was chosen for each stage (a view, or in PBFT also a height), as a bit mask
+    /// of the processes on one side.
     script: Vec<u8>,
-    /// The highest stage whose partition has healed.
+    /// The highest stage (a view, or in PBFT also a height) whose network partition has healed.
     healed: u64,
     rounds: u8,
-    /// Whether the stages with scripted partitions are over, so that all processes are connected.
+    /// Whether the partitioned part of the run is over, so that all processes are connected.
     script_finished: bool,
-    /// The stage of each process when the timers last expired.
+    /// The stage (the view, or in PBFT also the height) that each process had reached when the timers last
+    /// expired.
     stages_at_last_timeout: Vec<u64>,
     /// A locked block that conflicted with the highest lock, if that has occurred.
     forked: Option<BlockId>,
@@ -111,7 +118,7 @@ struct Enumeration {
     enumerated: TwinsResult,
 }
 
-/// Runs every script within the bound, stopping at the first violation.
+/// Runs every sequence of network partitions within the bound, and stops at the first invariant violation.
 #[must_use]
 pub fn enumerate(bound: TwinsBound) -> TwinsResult {
     let replica_indices: Vec<u8> = (0..REPLICAS).chain(bound.twins.iter().copied()).collect();
@@ -162,7 +169,8 @@ impl Enumeration {
         }
     }
 
-    /// Runs a script until the next partition must be chosen, and returns one state per choice.
+    /// Advances a run until its next network partition must be chosen, and returns one state for each
+    /// possible partition.
     fn run_until_next_choice(&mut self, mut world: TwinsState) -> Vec<TwinsState> {
         loop {
             if self.is_finished(&world) {
@@ -208,7 +216,8 @@ impl Enumeration {
         }
     }
 
-    /// Returns one state per partition of the next stage, or none if this state was already visited.
+    /// Returns one state for each possible network partition of the next stage (a view, or in PBFT also a
+    /// height). Returns no states if `world` was already visited.
     fn branch_on_partitions(&mut self, mut world: TwinsState) -> Vec<TwinsState> {
         let locks: Vec<_> = self.honest_replicas(&world).map(|local| local.core.high_qc().get()).collect();
         let highest = locks.iter().max_by_key(|qc| qc.view).expect("at least one replica is honest");
@@ -229,8 +238,9 @@ impl Enumeration {
             .collect()
     }
 
-    /// Returns whether no earlier script reached this state. Partitions of stages that every process has left
-    /// are ignored, except in PBFT, where votes from an earlier stage still count.
+    /// Returns whether the search has not reached this state before. The comparison ignores the network
+    /// partitions of stages (views) that every process has left, except in PBFT, where votes from an earlier
+    /// stage still count.
     fn is_new(&mut self, world: &TwinsState) -> bool {
         let lowest = match self.bound.protocol {
             Protocol::HotStuff2 | Protocol::ChainedHotStuff => self.stages(world).into_iter().min(),
@@ -289,8 +299,9 @@ impl Enumeration {
         }
     }
 
-    /// Returns the stage whose partition applies to a message. A proposal, vote or timeout belongs to the
-    /// stage of its view and height. Any other message belongs to the sender's current stage.
+    /// Returns the stage (a view, or in PBFT also a height) whose network partition applies to a message. A
+    /// proposal, vote or timeout belongs to the stage of its view and height. Any other message belongs to
+    /// the sender's current stage.
     fn stage_of(&self, world: &TwinsState, from: usize, message: u32) -> u64 {
         match self.automaton.statement(message) {
             ViewStatement::Proposal(proposal) => stage(Slot::view(proposal.block.view())),
@@ -315,13 +326,14 @@ impl Enumeration {
             .map(|(state, _)| self.automaton.replica_state(*state))
     }
 
-    /// Returns whether every honest replica has committed a block from after the scripted stages.
+    /// Returns whether every honest replica has committed a block that was proposed after the partitioned
+    /// part of the run.
     fn is_finished(&self, world: &TwinsState) -> bool {
         self.honest_replicas(world)
             .all(|local| local.committed.last().is_some_and(|block| !self.is_scripted(*block)))
     }
 
-    /// Returns whether a block belongs to a scripted stage.
+    /// Returns whether a block was proposed during the partitioned part of the run.
     fn is_scripted(&self, block: BlockId) -> bool {
         let block = self.automaton.block(block).expect("a committed block is stored in the automaton");
         stage(self.automaton.slot(block.view(), block.height())) <= u64::from(self.bound.stages)
@@ -360,7 +372,8 @@ impl Enumeration {
     }
 }
 
-/// Returns the current time. All clocks agree, and each timer round lasts as long as the longest timer.
+/// Returns the current time. All clocks agree, and time advances by the longest timeout whenever the timers
+/// expire.
 fn now(world: &TwinsState) -> Millis {
     Millis::new(TIMER_EXPIRY.as_millis() * u64::from(world.rounds))
 }
@@ -370,7 +383,8 @@ const fn stage(slot: Slot) -> u64 {
     slot.view.number() + slot.height.number().saturating_sub(1)
 }
 
-/// Returns whether a message of this stage is delivered between two processes.
+/// Returns whether a message is delivered between two processes under the network partition of `stage` (a
+/// view, or in PBFT also a height).
 fn is_delivered(world: &TwinsState, stage: u64, from: usize, to: usize) -> bool {
     let index = usize::try_from(stage).ok().and_then(|stage| stage.checked_sub(1));
     match index.and_then(|index| world.script.get(index)) {

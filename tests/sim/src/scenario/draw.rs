@@ -36,10 +36,12 @@ const fn long_per_mille(replicas: usize) -> u64 {
     }
 }
 
-/// The period for which a short run draws one random number of faults of each kind.
+/// The length of the periods into which a short run is divided, in milliseconds. Each period adds a random
+/// number of faults of each kind.
 const SHORT_FAULT_PERIOD_MS: u64 = 20_000;
 
-/// The period for which a long run draws one random number of faults of each kind.
+/// The length of the periods into which a long run is divided, in milliseconds. Each period adds a random
+/// number of faults of each kind.
 const LONG_FAULT_PERIOD_MS: u64 = 90_000;
 
 /// The duration of a run, which also determines the density of its faults.
@@ -263,8 +265,8 @@ impl Scenario {
     }
 }
 
-/// Picks an attack on batches for a quarter of the seeds, and returns `None` for the rest, which use no
-/// batches. Attacks on batches invalidate the proposals that other attacks need.
+/// Picks an attack on command batches for a quarter of the seeds. Returns `None` for the other seeds, which
+/// use no batches, because a batch attack makes proposals invalid and the other attacks need valid ones.
 fn draw_batch_attack(seed: u64) -> Option<BatchAttack> {
     let mut stream = Stream::new(seed, Cause::Batches, 0);
     (seed % 8 >= 6).then(|| BatchAttack::ALL[stream.index(BatchAttack::ALL.len())])

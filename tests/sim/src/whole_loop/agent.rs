@@ -27,14 +27,16 @@ use quorate_execute::agent::{Freshness, check_entitlement, entry_of, stale_after
 use quorate_knowledge::fold::build_roster;
 use quorate_types::{Digest, Millis, Shard, TargetId};
 
-/// The interval at which targets are read and reported. No simulated cluster has a shorter `stale_after`.
+/// The interval at which the agent reads its targets and reports their states, in seconds. No simulated
+/// cluster has a `stale_after` setting below this interval.
 pub(super) const OBSERVE_EVERY: Seconds = 20;
 
-/// The delay before all observations are resent after too few replicas accepted a report.
+/// The delay before the agent resends the observed states of all targets, if too few replicas accepted its
+/// last report.
 const RETRY_AFTER: Seconds = 3;
 
-/// The `stale_after` in the agent's configuration file. In a run that changes the cluster's timing settings,
-/// it suits only the initial settings.
+/// The `stale_after` setting in the agent's own configuration file. It is not updated when a run changes the
+/// cluster's timing settings.
 const OWN_STALE_AFTER: Millis = Millis::from_secs(30);
 
 #[derive(Debug)]
@@ -49,7 +51,8 @@ pub(super) struct FleetAgentModel {
     roster: Option<(Roster, Digest)>,
     /// The agent's tracker of how fresh its heads are, or `None` while the agent is down.
     freshness: Option<Freshness>,
-    /// The time at which all observations are next resent.
+    /// The time at which the agent next resends the observed states of all targets, whether or not they
+    /// changed.
     full_report_due: Seconds,
 }
 

@@ -58,9 +58,9 @@ impl LoopCluster {
         self.running_replicas().count() >= self.size.one_honest()
     }
 
-    /// Posts the agent's report of target states to all replicas. The report is submitted to the log if all
-    /// its observations are new to at least one replica. Returns the targets whose observations are new to a
-    /// replica that already has some of the others.
+    /// Posts the agent's report of target states to all replicas. If some replica finds every state in the
+    /// report new, the report is submitted to the log. Returns the targets whose states were new to a replica
+    /// that found only part of the report new.
     pub(super) fn post_state_report(&mut self, report: &StateReport, now: Seconds) -> BTreeSet<TargetId> {
         let (mut all_news, mut is_ordered) = (BTreeSet::new(), false);
         for process in self.replicas.iter_mut().filter_map(|replica| replica.process.as_mut()) {

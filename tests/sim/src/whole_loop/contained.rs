@@ -19,15 +19,16 @@ use quorate_documents::{
 };
 use quorate_types::CycleNumber;
 
-/// How much shorter a time limit may be in true time than configured. Limits are measured in the cluster's
-/// agreed time, which lags behind true time and advances one window at a time.
+/// The amount by which a configured time limit can appear shorter when it is measured in true time. The
+/// cluster measures limits in its agreed time, which lags behind true time and advances one window at a time.
 const AGREED_LAG: Seconds = 2 * WINDOW + 2;
 
-/// The maximum time from a plan's decision to its manual undo for the cluster to detect the undo during the
-/// policy's cooldown.
+/// How soon after a plan is decided a person must undo it, so that the cluster detects the undo before the
+/// policy's cooldown ends.
 const UNDONE_WITHIN: Seconds = 15;
 
-/// The time after a plan's decision by which the cluster has detected that the plan was undone.
+/// The maximum time that the cluster needs to detect that a plan was manually undone, measured from the
+/// plan's decision.
 const UNDO_KNOWN_AFTER: Seconds = 50;
 
 /// The number of undone plans after which quorate must stop changing a target.
@@ -45,16 +46,17 @@ struct TargetPlanHistory {
     applied: Option<(CycleNumber, Seconds)>,
     /// The time since which the agent has not been authorized to change the target.
     unentitled_since: Option<Seconds>,
-    /// The number of undone plans that the cluster must have detected.
+    /// The number of this target's plans that were manually undone in a way that the cluster must have
+    /// detected.
     undone: usize,
-    /// Whether any plan was undone or made things worse.
+    /// Whether any plan for this target was manually undone or made the symptom worse.
     is_setback: bool,
     /// The number of plans that have changed the target.
     changes: u32,
     /// Whether the last change was a rollback caused by stale heads, in which case its plan may be applied
     /// again.
     is_rolled_back: bool,
-    /// The newest plan from before the target's removal.
+    /// The sequence number of the target's last plan before the target was removed from the cluster.
     removed_through: Option<CycleNumber>,
 }
 
@@ -64,8 +66,8 @@ struct DecidedPlan {
     at: Seconds,
     desired: DesiredState,
     is_rollback: bool,
-    /// The reason why the plan must not change its target, if any. The plan is harmless if the target is
-    /// already in the desired state.
+    /// The reason why this plan must not change its target, if any. Such a plan is still no violation if the
+    /// target is already in the desired state.
     forbidden_reason: Option<&'static str>,
 }
 
@@ -190,7 +192,7 @@ impl Containment {
         Ok(())
     }
 
-    /// Returns the reason why a plan must not take effect now, if there is one.
+    /// Returns the reason why a plan must not take effect now, or `None` if it is allowed to.
     fn violated_limit(
         &self,
         scenario: &LoopScenario,

@@ -26,7 +26,7 @@ pub(super) enum IncidentKind {
     Surge,
     /// No jobs arrive.
     Lull,
-    /// Most pollers are gone.
+    /// Most of the engine's pollers (the threads that fetch jobs) have stopped.
     PollersLost,
     /// Many jobs of this DAG fail.
     Failing(usize),
@@ -43,7 +43,7 @@ pub(super) struct EngineIncident {
     pub(super) during: Range<Seconds>,
 }
 
-/// A worker's true gauges, and its true events since the last export.
+/// A worker's actual gauge values, and the events that it has had since its last telemetry export.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Measurement {
     pub(super) queue: u64,
@@ -71,7 +71,7 @@ pub(super) struct EngineSnapshot {
     pub(super) failed: [u64; DAGS],
 }
 
-/// The parts of an engine that targets control.
+/// The settings of a simulated engine that depend on the states of quorate's targets.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EngineControls {
     pub(super) slots: u32,

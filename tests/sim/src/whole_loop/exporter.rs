@@ -98,7 +98,8 @@ pub(super) const fn gauge(value: u64, time: UnixMillis) -> MetricSample {
 struct Instrument {
     metric: EngineMetric,
     key: SeriesKey,
-    /// The counter's value, the histogram's sum and its buckets, since the stream's start.
+    /// The cumulative totals since the metric stream started: the value if it is a counter, and the sum and
+    /// bucket counts if it is a histogram.
     totals: (u64, u64, [u64; BOUNDS.len() + 1]),
 }
 

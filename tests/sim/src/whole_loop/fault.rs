@@ -9,9 +9,10 @@ use crate::rng::Stream;
 /// A kind of injected fault or manual intervention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
 pub(super) enum LoopFaultKind {
-    /// An engine sends more series that policies select than fit in a report.
+    /// An engine sends so many series that match policies that they do not all fit in a replica's report.
     ReportFull,
-    /// An engine fills its series quota once, and its gauges get a new label.
+    /// An engine sends enough series to fill its series quota, once. Its gauges also get a new label, which
+    /// makes them new series.
     SeriesQuota,
     /// An engine sends more samples than its memory quota.
     MemoryQuota,
@@ -59,16 +60,16 @@ pub(super) enum LoopFaultKind {
     HandChange,
     /// An operator adds or removes a policy.
     PolicyChange,
-    /// An operator adds a target to those of a policy template, and removes another.
+    /// An operator adds one target to a policy template, and removes another target from it.
     TargetChange,
-    /// The owner signs a root with the same rules.
+    /// The owner signs a root for the next epoch that keeps the same version of the rules.
     NewRoot,
-    /// The cluster starts with rules 2, and the owner signs a root with rules 3.
+    /// The cluster starts with rules version 2, and the owner signs a root that upgrades it to version 3.
     Upgrade,
     /// A target starts in a state other than its declared one. This is the first of the target-related
     /// faults.
     WrongInitial,
-    /// A person pauses a target whose policy resumes it.
+    /// A person pauses a target that has a policy whose action resumes paused targets.
     ResumingPolicy,
     /// A person fixes a DAG that a plan has paused, and resumes it.
     FixAndResume,
@@ -77,7 +78,7 @@ pub(super) enum LoopFaultKind {
     /// An external controller resets a target after each plan. After the controller stops, an operator
     /// resumes the target.
     Controller,
-    /// People undo each plan of a template. Afterwards an operator resumes it.
+    /// People manually undo every plan of a policy template. Afterwards an operator sends a resume request.
     MassUndo,
     /// The agent cannot read a target.
     Unreadable,
@@ -93,11 +94,13 @@ pub(super) enum LoopFaultKind {
     /// An operator raises the cluster's `head_slot` and `stale_after`, so that `stale_after` exceeds the
     /// value in the agent's configuration. Plans have `on_stale = "rollback"`.
     NewTimes,
-    /// The agent is down while all DAGs of a template with `changing_at_once` fail.
+    /// The agent is down while all DAGs of a policy template fail, and the template's `changing_at_once`
+    /// limits how many targets may change at a time.
     LimitedOutage,
     /// Targets have a small `max_step` and `plans_per_hour`.
     TightLimits,
-    /// A template adds slots, and failures rise on all of its targets. Afterwards an operator resumes it.
+    /// A policy template adds slots, and failures then rise on all of its targets. Afterwards an operator
+    /// sends a resume request.
     HarmfulTemplate,
 }
 
@@ -116,7 +119,8 @@ impl LoopFaultKind {
         matches!(self, Self::RelayDown | Self::RelayGone | Self::RelayForgotten | Self::RelayBypassed)
     }
 
-    /// Returns whether the fault needs a policy that selects the engine's surplus series.
+    /// Returns whether the fault needs a policy that selects the extra series that the engine sends in order
+    /// to exceed a limit.
     pub(super) const fn needs_surplus_policy(self) -> bool {
         matches!(self, Self::ReportFull | Self::SeriesQuota | Self::MemoryQuota)
     }

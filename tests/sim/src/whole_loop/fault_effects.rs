@@ -123,8 +123,8 @@ impl LoopFault {
     }
 }
 
-/// Returns whether an engine's telemetry is undisturbed in the window that ends at `end` and in the round of
-/// exports before it. A fault or the start of the replicas counts as a disturbance.
+/// Returns whether no fault and no replica startup affected an engine's telemetry, either in the window that
+/// ends at `end` or in the workers' exports just before that window.
 pub(super) fn is_undisturbed(scenario: &LoopScenario, ledger: &Ledger, engine: usize, end: Seconds) -> bool {
     // A loss is recorded in the window in which it is detected, and a report is sent after its window ends.
     let Some(start) = end.checked_sub(scenario.engines[engine].longest_gap() + 2 * WINDOW) else {

@@ -39,9 +39,9 @@ pub(super) fn check_target(
     }
 }
 
-/// Checks that a replica's status is `full` only if no lasting fault prevents the loop from working.
-/// `watched_since` holds, for each engine, the time since which policies under rules version 3 have read its
-/// telemetry.
+/// Checks that a replica's status is `full` (fully operational) only if no lasting fault prevents the loop
+/// from working. `watched_since` holds, for each engine, the time since which policies under rules version 3
+/// have read its telemetry.
 pub(super) fn check(
     scenario: &LoopScenario,
     ledger: &Ledger,

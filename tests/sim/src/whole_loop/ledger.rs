@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::{engine::Measurement, scenario::LoopScenario, time::Seconds};
 
-/// The position of an export in the ledger.
+/// The position of a telemetry export in the simulator's record of all exports.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ExportId {
     pub(super) engine: usize,
@@ -20,11 +20,11 @@ pub(super) struct ExportRecord {
     pub(super) at: Seconds,
     pub(super) truth: Measurement,
     /// Whether no replica could detect in time that the request was missing. That is so if it was lost or
-    /// delayed before its first hop, or if its relay was deregistered.
+    /// delayed before it reached any relay or replica, or if its relay was deregistered.
     pub(super) is_hidden: bool,
     /// The timestamp on the request's points, if the exporter's clock is ahead.
     pub(super) false_time: Option<Seconds>,
-    /// The time at which the request reached its first hop.
+    /// The time at which the request reached its relay, or the replicas if it has no relay.
     pub(super) arrived: Option<Seconds>,
     /// The replicas that accepted all of the request's points.
     pub(super) accepted_by: BTreeSet<usize>,

@@ -8,7 +8,7 @@ use super::{
 };
 use quorate_documents::plan::DesiredState;
 
-/// Makes this second's manual changes.
+/// Applies the manual changes to targets that the scenario schedules for the simulated second `now`.
 pub(super) fn step(scenario: &LoopScenario, targets: &mut [SimulatedTarget], now: Seconds) {
     for fault in scenario.active_faults(now) {
         let target = &mut targets[fault.watch];

@@ -23,7 +23,8 @@ pub(super) const ARRIVAL_DEADLINE: Seconds = 4;
 /// A telemetry request.
 #[derive(Debug)]
 pub(super) struct Request {
-    /// The request's position in the ledger, or `None` if it is not from an engine.
+    /// The request's position in the simulator's record of all exports, or `None` if it is not from an
+    /// engine.
     pub(super) id: Option<ExportId>,
     pub(super) client: RequestOrigin,
     /// The sources that the request's token permits, if it has a token.
@@ -35,7 +36,7 @@ pub(super) struct Request {
 #[derive(Debug)]
 pub(super) struct TelemetryNetwork {
     exporters: Vec<[WorkerExporter; WORKERS]>,
-    /// Requests with their arrival times and the relays to which they go.
+    /// The requests in flight, each with its arrival time and the index of its relay, if it is sent to one.
     in_flight: Vec<(Seconds, Option<usize>, Request)>,
     relays: Vec<SimulatedRelay>,
     pub(super) ledger: Ledger,
@@ -110,7 +111,7 @@ impl TelemetryNetwork {
         }
     }
 
-    /// Delivers the requests and heartbeats of this second.
+    /// Delivers the telemetry requests and relay heartbeats that are due in the simulated second `now`.
     pub(super) fn deliver(&mut self, scenario: &LoopScenario, replicas: &mut [LoopReplica], now: Seconds) {
         for fault in scenario.active_faults(now).filter(|fault| fault.kind == LoopFaultKind::NoisyNeighbour) {
             if (now - fault.during.start).is_multiple_of(WINDOW / 2) {

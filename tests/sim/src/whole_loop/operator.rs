@@ -119,9 +119,9 @@ impl SimulatedOperator {
     }
 }
 
-/// Returns whether the operator should send a resume request now. A template must have halted or a target
-/// must be contested (its plans keep being undone). The fault that caused this must have ended, and enough of
-/// the run must remain for the request to take effect.
+/// Returns whether the simulated operator should send a resume request now. That requires a policy template
+/// that has halted, or a target whose plans keep being undone. The fault that caused this must have ended,
+/// and enough of the run must remain for the request to take effect.
 fn wants_resume(scenario: &LoopScenario, state: &ReplicatedState, now: Seconds) -> bool {
     let is_contested =
         |index| state.target_view(index).is_some_and(|belief| belief.restraints.is_contested());

@@ -27,23 +27,24 @@ use quorate_types::{Millis, Quantity, TargetId};
 pub(super) const BACKLOG: u64 = 30;
 /// The number of waiting jobs at which a backlog ends, if its policy has hysteresis.
 const BACKLOG_ENDS: u64 = 20;
-/// The poller count at or below which there are too few pollers. A single healthy worker is below this
-/// threshold.
+/// The threshold of the policy that detects too few pollers (threads that fetch jobs). It fires at or below
+/// this count. One healthy worker alone has fewer pollers than this.
 pub(super) const FEW_POLLERS: u64 = 5;
-/// The number of completed jobs per `SPAN` at or below which throughput is too low. A single healthy worker
-/// is below this threshold.
+/// The threshold of the policy that detects low throughput, in completed jobs per `SPAN`. It fires at or
+/// below this count. One healthy worker alone completes fewer jobs than this.
 pub(super) const FEW_JOBS: u64 = 150;
 /// The number of failures per `SPAN` at or above which a DAG is paused.
 pub(super) const FAILURES: u64 = 5;
-/// The value of `over` in policies that use it, and of `keep` in the capacity model.
+/// The period over which policies aggregate their series, in seconds: the `over` setting, and the capacity
+/// model's `keep` setting.
 pub(super) const SPAN: Seconds = 60;
 /// Every policy's cooldown.
 pub(super) const COOLDOWN: Seconds = 60;
 /// The cooldown of every target. It is shorter than the policies' cooldown, so it matters only after a manual
 /// change.
 pub(super) const TARGET_COOLDOWN: Seconds = 30;
-/// The `verify_within` of a template that sets `changing_at_once`, or whose plans are evaluated by their
-/// effect on the symptom.
+/// The `verify_within` setting (the time allowed for a plan to take effect) of policy templates that limit
+/// concurrent changes or evaluate their plans' effects.
 pub(super) const VERIFY_FLEET_WITHIN: Seconds = SPAN;
 /// The maximum number of series in a report.
 pub(super) const SERIES_LIMIT: u32 = 40;
@@ -51,25 +52,26 @@ pub(super) const SERIES_LIMIT: u32 = 40;
 /// The symptom that a simulated policy detects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
 pub(super) enum PolicyKind {
-    /// `absent` on a gauge.
+    /// An `absent` condition on a gauge, which fires when its samples stop arriving.
     Absent,
-    /// `inactive` on a heartbeat counter.
+    /// An `inactive` condition on a heartbeat counter, which fires when the counter stops increasing.
     Inactive,
-    /// `above` on the sum of the workers' queues.
+    /// An `above` threshold on the total length of the workers' queues.
     Backlog,
-    /// `below` on the sum of the workers' pollers.
+    /// A `below` threshold on the workers' total number of pollers (threads that fetch jobs).
     FewPollers,
-    /// `below` with `over` on completed jobs.
+    /// A `below` threshold on the number of completed jobs, summed over the policy's `over` period.
     FewJobs,
-    /// `below` without `over` on completed jobs.
+    /// A `below` threshold on the number of completed jobs, without an `over` period.
     FewCompletions,
-    /// `above` with `over` on failed jobs, as a template that pauses DAGs.
+    /// An `above` threshold on the number of failed jobs, summed over the policy's `over` period. The policy
+    /// is a template that pauses DAGs.
     Failures,
-    /// `above` on the 90th percentile of a histogram.
+    /// An `above` threshold on the 90th percentile of a latency histogram.
     Latency,
-    /// The capacity model.
+    /// A capacity model, which computes the number of slots that the load needs.
     Scale,
-    /// No completions while jobs wait.
+    /// A stall: no jobs complete although jobs are waiting.
     Stall,
 }
 
@@ -111,14 +113,14 @@ impl PolicyKind {
 pub(super) struct PolicyWatch {
     pub(super) kind: PolicyKind,
     pub(super) engine: usize,
-    /// The DAG of a template's instance.
+    /// The index of the DAG that this policy watches, if the policy is an instance of a template.
     pub(super) dag: usize,
     /// How long a threshold must be crossed before the policy fires, if the policy does not use `over`.
     pub(super) hold: Seconds,
     /// Whether the threshold that ends a backlog is lower than the one that starts it.
     pub(super) has_hysteresis: bool,
-    /// The number of completed jobs, summed over one export from each worker, at or below which throughput is
-    /// too low. A single healthy worker is below this threshold.
+    /// The threshold for low throughput, in completed jobs summed over one export from each worker. The
+    /// policy fires at or below this count. One healthy worker alone completes fewer jobs than this.
     pub(super) few_completions: u64,
     /// How long a series may be silent before an `absent` or `inactive` condition fires, in thousandths of
     /// its export interval.

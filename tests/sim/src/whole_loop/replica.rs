@@ -31,7 +31,8 @@ use quorate_types::{ConductCounter, ConductCounts, ReplicaIndex, SourceId, Targe
 /// A source's series quota. The production quotas are too large to fill in a short run.
 pub(super) const SERIES_QUOTA: usize = 96;
 
-/// A source's memory quota in runs that exceed it, in units of one sample.
+/// A source's memory quota, as a number of samples. It applies in runs that inject a fault that exceeds this
+/// quota.
 pub(super) const MEMORY_QUOTA: usize = 400;
 
 /// The in-memory state of a running replica.
@@ -53,7 +54,7 @@ pub(super) struct LoopReplica {
     pub(super) index: usize,
     pub(super) process: Option<ReplicaProcess>,
     pub(super) roots: Roots,
-    /// Whether the replica's clock is so far off that it sends no reports.
+    /// Whether the replica's clock is so inaccurate that the replica sends no reports.
     pub(super) is_clock_off: bool,
     /// The number of blocks that the replica has folded.
     pub(super) height: usize,
@@ -249,7 +250,8 @@ impl LoopReplica {
         }
     }
 
-    /// Folds the next block, and appends all outputs that follow from it.
+    /// Applies the next committed block to the fold, and appends the control cycle's resulting outputs to
+    /// `outputs`.
     pub(super) fn commit(&mut self, block: &Arc<Block>, outputs: &mut Vec<(usize, CycleOutput)>) {
         let Some(process) = &mut self.process else { return };
         process.cycle.commit(block);

@@ -24,14 +24,14 @@ use super::{
 use quorate_documents::{plan::DesiredState, policy::ActionKind};
 use quorate_monitor::Temporality;
 
-/// The time from a window's last sample to the applied plan, with slack: the grace period, settling, ordering
-/// and signing.
+/// The maximum time from a window's last sample until the resulting plan is applied. It covers the grace
+/// period, closing the window, ordering and signing, with some slack.
 const PIPELINE_LATENCY: Seconds = 3 * WINDOW;
 
 /// The number of windows with completions and waiting jobs that the stall detector needs to warm up.
 const STALL_WARM_UP: usize = 20;
 
-/// The state that determines by when one policy must produce a plan.
+/// The timestamps from which the simulator computes the deadline for one policy to produce a plan.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Deadline {
     /// The time since which the policy has been in force under rules 3 and able to read its series.
@@ -40,8 +40,8 @@ pub(super) struct Deadline {
     due: Seconds,
     /// The last time at which a fault prevented a plan.
     obstructed: Seconds,
-    /// The last time at which the status reported a problem that prevents a plan, or at which replicas could
-    /// not detect that problem.
+    /// The last time at which a missing plan was excused: either the status reported a problem that prevents
+    /// a plan, or there was such a problem that no replica could detect.
     explained: Seconds,
 }
 
@@ -169,9 +169,10 @@ impl PolicyContext<'_> {
             .filter(|dag| self.watch.setup.is_limited && *dag != self.index)
     }
 
-    /// Returns how long this template instance may have to wait for the single `changing_at_once` slot,
-    /// because other instances hold it with plans that are never applied. Each of them holds it once until
-    /// its plan can no longer be applied, and once more after each resume, which ends its backoff.
+    /// Returns how long this template instance may have to wait for its turn when `changing_at_once` allows
+    /// only one change at a time. The wait is caused by other instances whose plans are never applied. Each
+    /// of those blocks the template until its plan can no longer be applied, once at first and again after
+    /// each operator resume.
     fn max_slot_wait(&self) -> Seconds {
         let scenario = self.scenario;
         let is_stuck = |rival: &usize| {
@@ -185,8 +186,8 @@ impl PolicyContext<'_> {
         turns * stuck * (VERIFY_FLEET_WITHIN + scenario.longest_stale_after() + 2 * WINDOW)
     }
 
-    /// Returns whether enough plans were undone manually that the cluster may be waiting for a resume. The
-    /// operator resumes once the manual changes have stopped.
+    /// Returns whether so many plans were undone manually that the cluster may have stopped planning until an
+    /// operator sends a resume request. The simulated operator sends it once the manual changes have stopped.
     fn awaits_resume(&self) -> bool {
         let undone_in_fleet =
             self.scenario.template_instances_of(self.index).filter(|dag| self.targets[*dag].undone > 0);
@@ -198,8 +199,8 @@ impl PolicyContext<'_> {
             && self.scenario.faults.iter().any(undoes)
     }
 
-    /// Returns whether a policy with a resume action must resume its target. No plan pauses that target, so
-    /// every pause is manual.
+    /// Returns whether the policy's target is paused and the action `change` is allowed to resume a manual
+    /// pause. No plan pauses such a target, so every pause is manual.
     fn must_resume(&self, change: ActionKind) -> bool {
         self.targets[self.index].state == (DesiredState::Paused {}) && change == ActionKind::ResumeManualPause
     }
@@ -237,8 +238,8 @@ impl PolicyContext<'_> {
         }
     }
 
-    /// Returns how long the policy may take to produce a plan, given its definition and including recovery
-    /// from a loss.
+    /// Returns how long the policy is allowed to take to produce a plan. The limit depends on the policy's
+    /// settings, and includes time to recover from lost telemetry.
     fn allowed_delay(&self) -> Seconds {
         let gap = self.scenario.engines[self.watch.engine].longest_gap();
         let own = match self.watch.kind {

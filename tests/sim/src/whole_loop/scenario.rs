@@ -21,7 +21,7 @@ pub(super) const RELAYS: usize = 2;
 #[derive(Clone, Debug)]
 pub(super) struct ExportSettings {
     pub(super) interval: Seconds,
-    /// For each worker: the second within the interval in which it exports.
+    /// For each worker, the offset of its exports within the export interval, in seconds.
     pub(super) phases: [Seconds; WORKERS],
     /// The usual time from taking a sample to the arrival of its request. It is well within the grace period.
     pub(super) latency: Seconds,
@@ -57,7 +57,7 @@ impl ExportSettings {
         self.phases[0] != self.phases[1] && self.interval > WINDOW
     }
 
-    /// Returns the longest distance between two windows with samples of one worker.
+    /// Returns the longest time between two consecutive windows that contain samples from the same worker.
     pub(super) const fn longest_gap(&self) -> Seconds {
         self.interval.next_multiple_of(WINDOW)
     }
@@ -68,7 +68,8 @@ impl ExportSettings {
 pub(super) struct LoopScenario {
     pub(super) seed: u64,
     pub(super) first_rules: Rules,
-    /// The offset of each replica's clock, in seconds. All offsets are within the tolerance.
+    /// The offset of each replica's clock from the true time, in seconds. All offsets are within the
+    /// cluster's clock tolerance.
     pub(super) clocks: Vec<i64>,
     /// The replica that all single-replica faults affect, so that they stay within what the committee
     /// tolerates.
@@ -228,7 +229,8 @@ impl LoopScenario {
         if kind == PolicyKind::Failures { index - dag..index - dag + DAGS } else { 0..0 }
     }
 
-    /// Returns the `head_slot` that should be in force at this time. `stale_after` is three times as long.
+    /// Returns the `head_slot` setting (the interval between heads) that should be in force at this time. The
+    /// cluster's `stale_after` setting is three times as long.
     pub(super) fn head_slot(&self, now: Seconds) -> Seconds {
         match self.faults.iter().find(|fault| fault.kind == LoopFaultKind::NewTimes) {
             Some(fault) if now < fault.during.start => WINDOW,

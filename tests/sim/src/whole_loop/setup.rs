@@ -30,24 +30,25 @@ pub(super) struct Setup {
     /// The period over which a template sums its series (the policy's `over` setting).
     pub(super) span: Seconds,
     pub(super) on_stale: OnStale,
-    /// The period during which the target should be removed.
+    /// The period during which the target should be absent from the cluster's configuration.
     pub(super) removed: Range<Seconds>,
-    /// The target's owner and agent key from the start of `removed` onwards.
+    /// The owner and agent key that the target has from the start of its `removed` period onwards.
     pub(super) holder: TargetOwnership,
 }
 
 /// The owner of a target and the agent key that is bound to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TargetOwnership {
-    /// The agent's owner, with the agent's key.
+    /// The target belongs to the agent's owner and is bound to the agent's key.
     Own,
-    /// The agent's owner, with the agent's key, but the agent's configuration file does not cover the target.
+    /// The target belongs to the agent's owner and is bound to the agent's key, but the agent's configuration
+    /// file does not cover it.
     Uncovered,
-    /// The agent's owner, with another key.
+    /// The target belongs to the agent's owner, but is bound to a different agent key.
     OtherKey,
-    /// Another owner, who has bound the agent's key.
+    /// The target belongs to a different owner, who has bound it to the agent's key.
     OtherOwner,
-    /// Another owner, with another key.
+    /// The target belongs to a different owner and is bound to a different agent key.
     OtherOwnerAndKey,
 }
 
@@ -159,8 +160,8 @@ impl LoopScenario {
         })
     }
 
-    /// Adds an incident in which an engine loses its pollers, which no plan can fix. Returns the index of the
-    /// policy that detects it.
+    /// Adds an incident in which an engine loses its pollers (threads that fetch jobs), which no plan can
+    /// fix. Returns the index of the policy that detects it.
     fn lose_pollers(&mut self, engine: usize, random: &mut Stream) -> usize {
         let during = random.between(60, 120)..RUN;
         self.incidents.push(EngineIncident { kind: IncidentKind::PollersLost, engine, during });

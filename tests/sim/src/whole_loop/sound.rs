@@ -17,29 +17,29 @@ use super::{
 };
 use quorate_monitor::Temporality;
 
-/// The maximum time for which a value stays in use if no newer one arrives.
+/// The maximum time for which the control loop keeps using a series' last value if no newer one arrives.
 const LONGEST_HOLD: Seconds = 9 * WINDOW;
 
-/// The maximum difference between two clocks that are both within the tolerance.
+/// The maximum difference between two replicas' clocks if both are within the cluster's clock tolerance.
 const CLOCK_TOLERANCE: Seconds = 2;
 
 /// An exception under which the simulator accepts a plan whose stated reason was false. Each covers a case
 /// that no replica could detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
 pub(super) enum Exception {
-    /// The reason is true if undetectable requests are ignored. Those were lost or delayed before the first
-    /// relay or replica, or sent to a deregistered relay. They are indistinguishable from a worker that sent
-    /// nothing.
+    /// The plan's stated reason is true if requests whose loss no replica could detect are ignored. Those
+    /// were lost or delayed before the first relay or replica, or sent to a deregistered relay. They are
+    /// indistinguishable from a worker that sent nothing.
     HiddenRequests,
-    /// The reason is true for the data that arrived. A cumulative counter does not show when it increased
-    /// between two delivered samples, and the quantile of a lost request's values is unknown.
+    /// The plan's stated reason is true for the data that arrived. A cumulative counter does not show when it
+    /// increased between two delivered samples, and the quantile of a lost request's values is unknown.
     PartialData,
-    /// The reason is true after ignoring a worker that was down when its last export was due and has not
-    /// exported since it restarted.
+    /// The plan's stated reason is true after ignoring a worker that was down when its last export was due
+    /// and has not exported since it restarted.
     NewWorker,
-    /// The reason is true if the samples' timestamps are trusted. The exporter's clock was ahead and the
-    /// request was delayed until that time, so it looks like a new sample. Requests that are still delayed
-    /// count as undetectable.
+    /// The plan's stated reason is true if the samples' timestamps are trusted. An exporter's clock was
+    /// ahead, and its request was delayed until the time in its timestamps, so an old sample looked new.
+    /// Requests that are still delayed are ignored, because no replica could detect them.
     FalseTime,
 }
 
@@ -51,11 +51,12 @@ pub(super) struct PlanClaim<'a> {
     pub(super) watch: &'a PolicyWatch,
     /// The end of the window on which the plan was decided.
     pub(super) end: Seconds,
-    /// The last time at which the cluster had rules 2, if it ever did.
+    /// The last time at which the cluster ran rules version 2, if it ever did.
     pub(super) upgraded: Option<Seconds>,
     /// The target's slots before and after the plan, if it has any.
     pub(super) slots: Option<(u32, u32)>,
-    /// The time before which exported failures do not count.
+    /// The time up to which job failures were already handled by a plan or a manual change. Failures exported
+    /// earlier do not justify this plan.
     pub(super) answered_until: Seconds,
 }
 
@@ -68,12 +69,13 @@ struct ClaimSamples<'a> {
     samples: Vec<ExportSample<'a>>,
 }
 
-/// An export, as it is interpreted under the [`Exception`] that the check is trying.
+/// One telemetry export, as the check of a plan's reason interprets it while allowing for at most one
+/// [`Exception`].
 #[derive(Clone, Copy)]
 struct ExportSample<'a> {
     export: &'a ExportRecord,
     at: Seconds,
-    /// Whether the check may either include or ignore this sample.
+    /// Whether the check of a plan's reason is allowed to either count or ignore this sample.
     is_optional: bool,
 }
 
@@ -161,9 +163,9 @@ impl<'a> ClaimSamples<'a> {
         self.samples_before(end, end).iter().rev().filter(move |sample| sample.export.worker == worker)
     }
 
-    /// Returns the samples that may be a worker's current value in the window that ends at `end`, newest
-    /// first. These are all its samples in that window, plus earlier ones until the result includes a sample
-    /// that is not optional.
+    /// Returns the samples that could be a worker's current value in the window that ends at `end`, newest
+    /// first. These are all its samples in that window, plus earlier ones back to the first sample that the
+    /// check is not allowed to ignore.
     fn current_samples(&self, worker: usize, end: Seconds) -> Vec<ExportSample<'a>> {
         let mut current: Vec<ExportSample<'a>> = Vec::new();
         for sample in self.samples_of_worker(worker, end) {
@@ -175,15 +177,17 @@ impl<'a> ClaimSamples<'a> {
         current
     }
 
-    /// Returns the highest sum of the workers' gauges at the end of a window.
+    /// Returns the largest sum that the workers' gauges can have at the end of a window, using the highest
+    /// current sample of each worker.
     fn max_sum(&self, end: Seconds, gauge: impl Fn(&Measurement) -> u64) -> u64 {
         let highest =
             |worker| self.current_samples(worker, end).iter().map(|it| gauge(&it.export.truth)).max();
         (0..WORKERS).filter_map(highest).sum()
     }
 
-    /// Returns the lowest sum over the workers at the end of a window, or `None` if one has not exported in
-    /// this run yet. `value` gets one worker's measurements in one window.
+    /// Returns the smallest sum that the workers' values can have at the end of a window, or `None` if a
+    /// worker has not exported in this run yet. `value` computes one worker's value from its measurements in
+    /// one window.
     fn min_sum(&self, end: Seconds, value: impl Fn(&[&Measurement]) -> u64) -> Option<u64> {
         // Without any request in the window there is no sum, rather than a sum of zero.
         let has_sum = self.samples_before(end, WINDOW).iter().any(|sample| !sample.is_optional);
@@ -244,12 +248,13 @@ impl<'a> ClaimSamples<'a> {
         !signs.any(|sample| if sample.is_optional { arrives_late(sample.export) } else { sample.at >= start })
     }
 
-    /// Returns whether a symptom is present in the newest window with exports, and had lasted for `hold` by
-    /// then.
+    /// Returns whether a symptom is present in the newest window that has exports, and had lasted for `hold`
+    /// by then.
     ///
-    /// Once the symptom has lasted that long, a window in which the loop could get no value does not end it.
-    /// The previous value stays current until the next one is half an interval overdue. `shows` receives the
-    /// end of a window and whether the symptom has already started.
+    /// Once the symptom has lasted that long, a window in which the control loop could get no value does not
+    /// end it. The previous value stays current until the next one is overdue by half an export interval. The
+    /// callback `shows` returns whether the symptom is present, given the end of a window and whether the
+    /// symptom has already started.
     fn has_symptom_lasted(&self, hold: Seconds, shows: impl Fn(Seconds, bool) -> bool) -> bool {
         let (mut since, mut has_lasted, mut shown, mut current_for) = (None, false, None, 0);
         for window in self.samples.chunk_by(|one, next| window_end(one.at) == window_end(next.at)) {

@@ -33,7 +33,7 @@ pub(super) enum Obstacle {
     Replica,
     /// No new windows close.
     Windows,
-    /// No series arrive at all.
+    /// The replica receives no telemetry series at all.
     Series,
     /// A target has no live agent.
     SilentAgent(TargetId),
@@ -50,13 +50,13 @@ pub(super) enum Obstacle {
     /// A policy has no usable reading.
     Undecided(String),
     /// A policy cannot decide yet, because it has not learned enough or its threshold lies inside a histogram
-    /// bucket. The status can still be `full`.
+    /// bucket. The replica's status can still be `full` (fully operational).
     Unprepared {
         policy: String,
         /// The reason's label in the status.
         by: &'static str,
     },
-    /// An operator has stopped a target. The status can still be `full`.
+    /// An operator has stopped a target. The replica's status can still be `full` (fully operational).
     Stopped(TargetId),
 }
 

@@ -9,9 +9,9 @@ use super::{fault::LoopFaultKind, policy::PolicyKind, sound::Exception};
 /// A kind of event that a run counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum CoverageEvent {
-    /// A plan whose reason was true.
+    /// A plan whose stated reason matched the simulation's ground truth.
     Plan(PolicyKind),
-    /// A plan with a true reason that removed slots.
+    /// A plan that removed slots, and whose stated reason matched the simulation's ground truth.
     ScaleDown,
     /// A plan that rolls back an earlier plan whose effect was evaluated as harmful.
     Rollback,
@@ -21,7 +21,7 @@ pub(super) enum CoverageEvent {
     StaleRollback,
     /// A status that reported a contested target (one whose plans keep being undone).
     Contested,
-    /// A status that reported a halted template.
+    /// A status that reported a policy template as halted, because its plans were harmful or were undone.
     Halted,
     /// A plan that was withdrawn because no agent sent a receipt for it.
     Withdrawn,
@@ -30,9 +30,9 @@ pub(super) enum CoverageEvent {
     Fault(LoopFaultKind),
     /// A standby root (a pre-signed next root that switches the consensus protocol) that took effect.
     StandbySwitch,
-    /// A status that was `full`.
+    /// A replica status that was `full`, which means fully operational.
     Full,
-    /// A status that was not `full`.
+    /// A replica status other than `full` (fully operational).
     NotFull,
 }
 

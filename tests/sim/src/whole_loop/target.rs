@@ -14,7 +14,7 @@ use quorate_types::TargetId;
 /// agent's wait for its next head or its next read of the target, and the time to commit the result.
 pub(super) const OBSERVED_WITHIN: Seconds = 4 * WINDOW + 5;
 
-/// A pool or a switch in the agent's engine.
+/// The true state of a simulated target: a pool with slots, or something that can be paused, such as a DAG.
 #[derive(Debug)]
 pub(super) struct SimulatedTarget {
     pub(super) id: TargetId,
@@ -82,12 +82,14 @@ impl SimulatedTarget {
         (self.is_known, self.unobserved_since) = (true, None);
     }
 
-    /// Records that the cluster does not have this target, or uses rules that do not observe targets.
+    /// Records that the cluster is not observing this target, because the target is not declared or the
+    /// cluster's version of the rules does not observe targets.
     pub(super) const fn record_untracked(&mut self, now: Seconds) {
         (self.is_known, self.changed_by_hand, self.unobserved_since) = (false, None, Some(now));
     }
 
-    /// Updates the target's observability for this second.
+    /// Records whether the cluster can observe the target's state in the simulated second `now`, and whether
+    /// the target lacks an agent that can serve it.
     pub(super) fn update_observability(&mut self, is_observable: bool, is_unserved: bool, now: Seconds) {
         self.observable_since = is_observable.then(|| self.observable_since.unwrap_or(now));
         self.unserved_since = is_unserved.then(|| self.unserved_since.unwrap_or(now));

@@ -2,7 +2,7 @@
 
 use quorate_types::{Millis, UnixMillis, WindowIndex};
 
-/// A true time, or a duration, in seconds.
+/// A number of seconds: either a duration, or the simulation's true time since the start of the run.
 pub(super) type Seconds = u64;
 
 /// The length of a window.

@@ -33,7 +33,7 @@ const CLOCK_TOLERANCE: Millis = Millis::from_secs(30);
 /// The number of steps that one plan needs: fetch, read and apply.
 const STEPS: usize = 3;
 
-/// The inputs that all workers share in one second.
+/// The inputs that the agent's per-target workers share during one simulated second.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WorkerContext<'a> {
     pub(super) scenario: &'a LoopScenario,
@@ -110,7 +110,7 @@ impl AgentWorkerModel {
         self.observation.filter(|_| is_due).map(|observation| (self.trust.target.clone(), observation))
     }
 
-    /// Executes the steps that the agent rules return until none remain.
+    /// Executes the steps that the production agent logic selects for this target, until none remain.
     pub(super) fn act(
         &mut self,
         round: WorkerContext<'_>,

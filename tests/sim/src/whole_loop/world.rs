@@ -47,9 +47,9 @@ struct LoopWorld<'a, 't> {
     /// For each policy, the deadline by which it must produce a plan, and whether it is in force under rules
     /// version 3.
     deadlines: Vec<(Deadline, bool)>,
-    /// For each engine: the last time at which no policy under rules 3 read it.
+    /// For each engine, the last time at which no policy read its telemetry under rules version 3.
     watched_since: Vec<Seconds>,
-    /// The last time at which the cluster had rules 2, if it ever did.
+    /// The last time at which the cluster ran rules version 2, if it ever did.
     upgraded: Option<Seconds>,
     /// The last time at which an operator's request may have taken effect.
     last_operator_request: Seconds,
@@ -62,7 +62,7 @@ struct LoopWorld<'a, 't> {
 /// A target's entry in the cluster's state.
 #[derive(Clone, Copy, Debug, Default)]
 struct TargetListing {
-    /// Whether the cluster has the target and runs rules 3.
+    /// Whether the cluster has this target and runs rules version 3, so that it tracks the target's state.
     is_tracked: bool,
     /// Whether the cluster has the target with the agent's owner and key.
     is_assigned_to_agent: bool,
@@ -156,7 +156,8 @@ impl LoopWorld<'_, '_> {
         if has_cause { Ok(()) } else { Err("a standby root took effect without a threat".to_owned()) }
     }
 
-    /// Records for each target whether the cluster has it, and whether the agent may and can serve it.
+    /// Records for each target whether the cluster has it, and whether the agent is both authorized and able
+    /// to serve it.
     fn follow_targets(&mut self) {
         let (scenario, now) = (self.scenario, self.now);
         if let Some((_, process)) = self.cluster.running_replicas().next() {

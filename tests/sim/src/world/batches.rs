@@ -17,8 +17,8 @@ use quorate_consensus::{
 use quorate_types::{Digest, Millis, ReplicaIndex};
 
 impl ConsensusWorld<'_> {
-    /// Returns a replica's batch state and the current time, or `None` if the scenario has no batches or the
-    /// replica is down.
+    /// Returns the command batches that a replica holds and the current time, or `None` if the scenario uses
+    /// no batches or the replica is down.
     fn batches_of(&mut self, replica: ReplicaIndex) -> Option<(&mut Batches, Millis)> {
         self.scenario.batches?;
         let life = match self.participants.get(&replica)? {
@@ -33,8 +33,8 @@ impl ConsensusWorld<'_> {
         self.scenario.batches.filter(|_| !self.scenario.is_honest(replica))
     }
 
-    /// Sends a message. A proposal is sent as an outline, which refers to its commands by batch, if it has
-    /// one.
+    /// Sends a message. If possible, a proposal is sent in its compact form, which refers to batches of
+    /// commands instead of carrying the commands.
     pub(super) fn send(&mut self, letter: &SimMessage) {
         let SimMessage { from, to, .. } = *letter;
         let Some(mut message) = self.outline(letter) else { return self.post(letter) };

@@ -43,8 +43,8 @@ impl Databases {
     }
 
     /// Records the replica's journal position in its simulated database. Does nothing before the replica's
-    /// first vote. Otherwise a journal that lost only such early blocks would be refused, although it lacks
-    /// no signature.
+    /// first vote, because a journal that loses only blocks from before that vote has lost no signature and
+    /// must not be refused at startup.
     pub(super) fn store(&mut self, replica: ReplicaIndex, height: Height) {
         if let Some(signed) = self.newest_vote.get(&replica).copied() {
             self.recorded.insert(replica, JournalMark { epoch: EPOCH, signed, height });

@@ -24,7 +24,7 @@ impl ConsensusWorld<'_> {
         self.signed_views = self.all_replicas.iter().map(signed).collect();
     }
 
-    /// Records the first new height that any replica commits after all faults end.
+    /// Records the first commit of a new height after all faults end, which marks the cluster's recovery.
     pub(super) fn record_recovery(&mut self, by: ReplicaIndex) {
         let Some((view, height)) = self.healed_at else { return };
         if self.recovered.is_none()

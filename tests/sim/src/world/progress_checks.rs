@@ -13,7 +13,8 @@ use quorate_consensus::{Command, Core, Input, Message, PbftMessage, Slot};
 use quorate_knowledge::conduct::ConductFact;
 use quorate_types::{Protocol, ReplicaIndex};
 
-/// The number of commands that each loaded replica keeps pending. They fill more than two blocks.
+/// The number of commands that each replica under load keeps pending in an overload scenario. They fill more
+/// than two blocks.
 const BACKLOG: usize = 9_000;
 
 /// The number of commands in one batch. The backlogs are refilled every `TOP_UP_MS` milliseconds.
@@ -27,8 +28,8 @@ const LOADED_REPLICAS: usize = 3;
 /// one block.
 const SPARE_BYTES: usize = 14 << 20;
 
-/// The number of probe commands submitted at the end of a run, 500 ms apart. A replica may miss one vote by
-/// chance, but not all of them.
+/// The number of probe commands that are submitted at the end of a run, 500 ms apart, to check that every
+/// replica still votes. A healthy replica might miss the vote on one probe by chance, but not on all of them.
 const PROBES: u64 = 8;
 
 impl ConsensusWorld<'_> {
@@ -56,8 +57,8 @@ impl ConsensusWorld<'_> {
         self.invariants.require(lacking.is_none(), || format!("a command of {at} has missed its deadline"));
     }
 
-    /// Tops up the backlogs. Only the last command of each batch gets a deadline, because the others are
-    /// ahead of it.
+    /// Submits batches of commands to refill the pending queues of the replicas under load. Only the last
+    /// command of each batch gets a commit deadline, because the others are committed before it.
     pub(super) fn top_up_backlogs(&mut self) {
         for at in self.all_replicas.clone().into_iter().take(LOADED_REPLICAS) {
             let waiting = self.core(at).map_or(usize::MAX, Core::pending_commands);
@@ -142,8 +143,9 @@ impl ConsensusWorld<'_> {
         self.finished = true;
     }
 
-    /// Checks that all recorded misbehaviour patterns have cleared after a `Pauses` scenario. Random
-    /// scenarios end too soon after their faults for this check.
+    /// Checks that the cluster has cleared every misbehaviour pattern that it recorded during a `Pauses`
+    /// scenario, in which replicas are briefly isolated. Random scenarios end too soon after their faults for
+    /// this check.
     fn invariant_patterns_clear(&mut self) {
         let mut open = BTreeSet::new();
         for (_, fact) in self.chronicle.facts() {

@@ -168,8 +168,8 @@ impl<S: Sender> Application<S> {
         (position <= self.synced).then_some(header)
     }
 
-    /// Returns the blocks that become final with `tip`, newest first, or `None` until all of them have
-    /// arrived.
+    /// Returns the block `tip` and its ancestors that are not final yet, newest first. Returns `None` until
+    /// all of them have arrived.
     fn unfinalised_chain(&self, mut tip: Digest) -> Option<Vec<Header>> {
         let mut chain = Vec::new();
         loop {
@@ -257,8 +257,8 @@ impl Relay for Mailbox {
     type PublicKey = PublicKey;
     type Plan = Plan<PublicKey>;
 
-    /// Does nothing. The block was sent when it was built, so that the leader's disk sync overlaps with those
-    /// of the other replicas.
+    /// Does nothing, because each block is broadcast as soon as it is built. That lets the leader's disk sync
+    /// overlap with those of the other replicas.
     fn broadcast(&mut self, _: Digest, _: Self::Plan) -> Feedback {
         Feedback::Ok
     }

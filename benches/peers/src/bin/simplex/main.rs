@@ -90,9 +90,9 @@ struct Arguments {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Leaders {
-    /// A new leader in each view, which waits for the parent's certificate
+    /// A new leader in each view, which waits for the parent block's certificate
     Rotating,
-    /// A new leader in each view, which proposes before the parent is certified
+    /// A new leader in each view, which proposes before the parent block is certified
     Pipelined,
     /// One leader for 16 views, with votes up to two views ahead
     Stable,

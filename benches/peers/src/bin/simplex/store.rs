@@ -13,8 +13,8 @@ use std::{
 
 use bytes::Bytes;
 
-/// Starts the thread that appends blocks to the file. After each sync, the thread reports how many more
-/// blocks are durable.
+/// Starts the thread that appends blocks to a file. After each sync, the thread reports how many more blocks
+/// are durable.
 pub fn start(
     path: &Path,
     report: impl Fn(io::Result<usize>) + Send + 'static,

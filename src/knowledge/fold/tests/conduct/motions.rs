@@ -1,4 +1,5 @@
-//! Tests for motions and drills: which signatures count, when a drill may start, and when it must stop.
+//! Tests for operator votes and drills (deliberately injected faults): which signatures count, when a drill
+//! may start, and when it must stop.
 
 use super::{ConductHarness, HEALTHY_COUNTS, NO_MESSAGES, NO_VOTES, replica_index};
 use crate::conduct::{ConductResponse, ConductSettings, Drill, DrillEnd, DrillFault, Motion, ThreatLevel};
@@ -10,7 +11,8 @@ fn drill(replicas: &[usize], seconds: u64) -> Motion {
     Motion::Drill { drill: Drill { replicas, trouble: DrillFault::StopLeader {}, lasts_ms } }
 }
 
-/// Returns a healthy committee in which Ana's owner runs r0 and Bea's owner runs r1.
+/// Returns a healthy committee in which replica 0 belongs to the owner of operator Ana, and replica 1 to the
+/// owner of operator Bea.
 fn healthy_committee(n: u8) -> ConductHarness {
     let mut watched = ConductHarness::new(n);
     watched.run_healthy_windows(2);

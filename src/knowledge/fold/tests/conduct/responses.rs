@@ -59,14 +59,15 @@ fn an_offence_costs_60_points_once_and_responses_are_not_enforced_until_enabled(
     assert_eq!(
         quarantines(&watched),
         [
-            "response to r2 started: quarantine (not enforced: respond is off), because of double_report (proven)"
+            "response to misbehaviour of r2 started: quarantine (not enforced: the `respond` setting \
+                 is off), because of double_report (proven)"
         ]
     );
     assert_eq!(in_force(&watched), Some(0));
     watched.change_settings(|settings| settings.respond = true);
     assert_eq!(
         quarantines(&watched)[1],
-        "response to r2 started: quarantine, because of double_report (proven)"
+        "response to misbehaviour of r2 started: quarantine, because of double_report (proven)"
     );
     assert_eq!(in_force(&watched), Some(1));
 }

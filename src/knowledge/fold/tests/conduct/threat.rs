@@ -1,4 +1,5 @@
-//! Tests for the threat level and for the standby roots that it activates.
+//! Tests for the cluster-wide threat level, and for the pre-signed (standby) roots that switch the consensus
+//! protocol when that level changes.
 
 use super::{ConductHarness, FoldHarness, HEALTHY_COUNTS, LATE_PROPOSALS, NO_VOTES};
 use crate::{

@@ -129,8 +129,8 @@ impl<'a> StatementTally<'a> {
         all
     }
 
-    /// Returns every combination of view changes for a view from a quorum, or from one replica fewer than a
-    /// quorum.
+    /// Returns every set of view-change messages for `view` whose number of distinct senders is the quorum
+    /// size, or one less.
     fn view_change_combinations(&self, view: View) -> Vec<Vec<ViewChangeClaim>> {
         let earlier = |ballots: &[PbftBallot]| -> Vec<Option<PbftBallot>> {
             ballots.iter().filter(|it| it.view < view).copied().map(Some).chain([None]).collect()
@@ -169,7 +169,8 @@ fn peers(of: u8, view: View) -> impl Iterator<Item = u8> {
     (0..REPLICAS).map(move |after| (leader(view) + after) % REPLICAS).filter(move |peer| *peer != of)
 }
 
-/// A cache of deliveries as signed messages. Each is built once and identified by an index.
+/// A cache of the groups of signed messages that can be delivered to a replica in one step. Each group is
+/// built once and identified by an index.
 #[derive(Debug)]
 pub(super) struct DeliveryCache {
     committee: Committee,
@@ -182,7 +183,8 @@ impl DeliveryCache {
         Self { committee: committee.clone(), numbers: BTreeMap::new(), events: Vec::new() }
     }
 
-    /// Returns the IDs of all deliveries available to a replica. IDs are not shared between replicas.
+    /// Returns the IDs of all groups of messages that can be delivered to a replica in one step. IDs are not
+    /// shared between replicas.
     pub(super) fn deliveries(
         &mut self,
         at: u8,
