@@ -45,13 +45,13 @@ enum FaultResponse {
     LessInfluence,
 }
 
-fn command(number: u16) -> Result<Command, Box<dyn Error>> {
+fn numbered_command(number: u16) -> Result<Command, Box<dyn Error>> {
     Ok(Command::new(number.to_le_bytes().to_vec(), vec![0; 510])?)
 }
 
 /// Returns the quantiles of command latency, from submission to commit at all honest replicas, and the total
 /// traffic per command.
-fn measure_agreement(
+fn measure_commit_latency_and_traffic(
     protocol: Protocol,
     replicas: u16,
     (behaviour, response): (LocalReplicaBehaviour, FaultResponse),
@@ -72,12 +72,12 @@ fn measure_agreement(
         committee.committee().replicas().filter(|replica| !faulty.contains(replica)).collect();
     // Warm up, so that the first failures are not part of the measurement.
     for number in 0..replicas {
-        committee.agree(honest[usize::from(number) % honest.len()], &command(number)?)?;
+        committee.agree(honest[usize::from(number) % honest.len()], &numbered_command(number)?)?;
     }
     let (before, mut taken) = (committee.traffic(), Durations::default());
     for number in replicas..replicas + count {
         let began = committee.now();
-        committee.agree(honest[usize::from(number) % honest.len()], &command(number)?)?;
+        committee.agree(honest[usize::from(number) % honest.len()], &numbered_command(number)?)?;
         taken.add(Duration::from_millis(committee.now().as_millis() - began.as_millis()));
     }
     let after = committee.traffic();
@@ -96,7 +96,7 @@ fn measure_agreement(
 fn compare_protocols() -> Result<(), Box<dyn Error>> {
     let near = Conditions { delay: Millis::new(1), ..WIDE_AREA };
     for protocol in Protocol::ALL {
-        let (silent, _) = measure_agreement(
+        let (silent, _) = measure_commit_latency_and_traffic(
             protocol,
             4,
             (LocalReplicaBehaviour::Silent, FaultResponse::None),
@@ -110,14 +110,14 @@ fn compare_protocols() -> Result<(), Box<dyn Error>> {
     for replicas in [4, 7, 10, 16, 31] {
         let count = command_count(replicas);
         for protocol in Protocol::ALL {
-            let (calm, TrafficTotals { messages, bytes }) = measure_agreement(
+            let (calm, TrafficTotals { messages, bytes }) = measure_commit_latency_and_traffic(
                 protocol,
                 replicas,
                 (LocalReplicaBehaviour::Honest, FaultResponse::None),
                 WIDE_AREA,
                 count,
             )?;
-            let (silent, _) = measure_agreement(
+            let (silent, _) = measure_commit_latency_and_traffic(
                 protocol,
                 replicas,
                 (LocalReplicaBehaviour::Silent, FaultResponse::None),
@@ -126,7 +126,7 @@ fn compare_protocols() -> Result<(), Box<dyn Error>> {
             )?;
             // With this delay, a late replica's messages take effect just before the first timer of a view
             // expires.
-            let (late, _) = measure_agreement(
+            let (late, _) = measure_commit_latency_and_traffic(
                 protocol,
                 replicas,
                 (LocalReplicaBehaviour::Late(Millis::new(700)), FaultResponse::None),
@@ -171,7 +171,7 @@ fn compare_under_attack() -> Result<(), Box<dyn Error>> {
         {
             let mut worst = (0, 0);
             for behaviour in &behaviours {
-                let (taken, _) = measure_agreement(
+                let (taken, _) = measure_commit_latency_and_traffic(
                     protocol,
                     replicas,
                     (*behaviour, response),
@@ -217,7 +217,7 @@ impl BacktestPlant for IdlePlant {
 fn measure_cpu_time() -> Result<(), Box<dyn Error>> {
     for replicas in [4, 31] {
         let mut committee = LocalCommittee::new(Protocol::HotStuff2, replicas, Conditions::CALM, 1)?;
-        let decided = committee.agree(ReplicaIndex::new(0), &command(1)?)?;
+        let decided = committee.agree(ReplicaIndex::new(0), &numbered_command(1)?)?;
         print_timing(&format!("verify the certificate of a block, n = {replicas}"), 200, || {
             drop(black_box(decided.certificate.clone().verify(committee.committee())));
         });
@@ -231,7 +231,7 @@ fn measure_cpu_time() -> Result<(), Box<dyn Error>> {
         let mut number = 0;
         print_timing(&format!("a single command on all four replicas, {}", protocol.name()), 200, || {
             number += 1;
-            let command = command(number).expect("the command is within the size limit");
+            let command = numbered_command(number).expect("the command is within the size limit");
             committee.agree(ReplicaIndex::new(0), &command).expect("the network loses no messages");
         });
     }

@@ -260,7 +260,9 @@ pub mod config {
         ReplicaConfig, ReplicaFlags, SpeedError, ValidatedFile as Checked, check_file, policy_text,
         scale_genesis as scaled,
     };
-    pub use quorate_runtime::config_file::{ConfigError, FilePosition as Place, parse_span};
+    pub use quorate_runtime::config_file::{
+        ConfigError, FilePosition as Place, parse_duration_text as parse_span,
+    };
     pub mod draft {
         pub use quorate_config::draft::{
             Draft, DraftError, DraftRecoveryError as NoRecovery, KeyRole as Role,
@@ -417,7 +419,7 @@ pub mod http {
     pub mod client {
         pub use quorate_runtime::http::client::{
             ClientSettings, ClientSettingsError, HttpClient, HttpError, HttpResponse as HttpAnswer,
-            ResponseLimits as Bounds, end_attempt, is_confidential,
+            ResponseLimits as Bounds, is_confidential, record_attempt_outcome as end_attempt,
         };
     }
     pub mod entrance {

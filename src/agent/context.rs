@@ -234,11 +234,11 @@ impl AgentContext {
         Ok(attacks)
     }
 
-    pub(crate) fn count_refused_heads(&self, count: u64) {
+    pub(crate) fn add_rejected_head_count(&self, count: u64) {
         self.refused_heads.fetch_add(count, Relaxed);
     }
 
-    pub(crate) fn refused_heads(&self) -> u64 {
+    pub(crate) fn rejected_head_count(&self) -> u64 {
         self.refused_heads.load(Relaxed)
     }
 
@@ -285,7 +285,7 @@ impl AgentContext {
         self.emit(None, AgentEvent::Equivocation { contradiction, folder: directory }).await
     }
 
-    pub(crate) fn contradiction(&self) -> Option<Arc<Equivocation>> {
+    pub(crate) fn equivocation_proof(&self) -> Option<Arc<Equivocation>> {
         self.halt.borrow().contradiction.clone()
     }
 

@@ -76,7 +76,7 @@ impl EngineLimiter {
     }
 
     /// Waits until the rate limit allows the next periodic read of a target's state, then acquires a permit.
-    pub(crate) async fn acquire_for_routine_read(&self) -> EnginePermit {
+    pub(crate) async fn acquire_for_periodic_read(&self) -> EnginePermit {
         let mut next_read = self.next_read.lock().await;
         if let Some(at) = *next_read {
             tokio::time::sleep_until(at).await;

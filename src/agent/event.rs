@@ -245,9 +245,7 @@ impl fmt::Display for AgentEvent {
                 signers.iter().try_for_each(|signer| write!(f, " {signer:?}"))?;
                 f.write_str(")")
             }
-            Self::Applied { seq, before, state } => {
-                write!(f, "applied plan {seq}: {before} -> {state}")
-            }
+            Self::Applied { seq, before, state } => write!(f, "applied plan {seq}: {before} -> {state}"),
             Self::ReadBack { seq: _, state } => write!(f, "read back {state} from the target"),
             Self::AlreadyThere { seq, state } => {
                 write!(f, "plan {seq} changes nothing: the target's state is already {state}")

@@ -145,7 +145,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn counts_are_reported_at_powers_of_two_per_replica_and_kind() {
+    fn fault_counts_are_reported_at_powers_of_two_per_replica_and_kind() {
         let (mut tally, a, b) = (ResponseFaultCounts::default(), Arc::from("a"), Arc::from("b"));
         let reported: Vec<u64> =
             (0..10).filter_map(|_| tally.record_fault(&a, ResponseFaultKind::Slow)).collect();

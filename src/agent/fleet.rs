@@ -122,7 +122,7 @@ impl FleetAgent {
             envelopes_dir,
         };
         let (common, marks) =
-            (Arc::new(AgentContext::new(settings, &directory)), directory.read_head_marks()?);
+            (Arc::new(AgentContext::new(settings, &directory)), directory.read_high_water_marks()?);
         Ok(Self { follower: HeadFollower::new(common, directory, HeadSubscription::All, marks) })
     }
 

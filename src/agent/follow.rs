@@ -15,21 +15,21 @@ use crate::{
     error::AgentError,
     event::AgentEvent,
     fault::{ResponseFault, ResponseFaultKind},
-    pull::{HeadAdmission, HeadPollRequest, PendingHeadRequests, RequestRoundResult, RequestedShards},
+    pull::{HeadPollRequest, HeadValidation, PendingHeadRequests, RequestRoundResult, RequestedShards},
     roster::ShardRoster,
     state_file::AgentStateDir,
 };
 use quorate_documents::{certified::Certified, head::Head, root::VerifiedRoot};
 use quorate_execute::agent::{
     Equivocation, Freshness, HeadHighWaterMark, HeadRefusal, TrustConfig, admit_head, check_high_water_mark,
-    entry_of, newest_head, verify_head,
+    find_head_entry, newest_head, verify_head,
 };
 use quorate_types::{Envelope, HeadNumber, Shard, TargetId};
 
 /// The number of shards in a request for heads is rounded up to a multiple of this value (32 shards hold
 /// 8,192 targets). The agent derives that number, and from it the response size limit, from certified heads,
 /// so a single replica cannot raise the limit.
-const SHARDS_STEP: usize = 32;
+const SHARD_COUNT_GRANULARITY: usize = 32;
 
 /// The shards whose heads the agent polls for.
 #[derive(Clone, Debug)]
@@ -125,7 +125,7 @@ impl HeadFollower {
                 RequestedShards::Of { target: target.clone(), shard: *shard }
             }
             HeadSubscription::Search(_) | HeadSubscription::All => {
-                let count = (view.shards.len() / SHARDS_STEP + 1) * SHARDS_STEP;
+                let count = (view.shards.len() / SHARD_COUNT_GRANULARITY + 1) * SHARD_COUNT_GRANULARITY;
                 RequestedShards::First {
                     agent: self.context.key.public().id(),
                     count: u16::try_from(count).unwrap_or(u16::MAX),
@@ -170,7 +170,7 @@ impl HeadFollower {
         );
         let round = round.await;
         let is_enough = round.answered >= common.replicas.needed();
-        if signs.has_newer_epoch && !is_enough && self.follow_root().await? {
+        if signs.has_newer_epoch && !is_enough && self.switch_to_next_root().await? {
             return Ok(true);
         }
         self.emit_round_events(&round).await?;
@@ -225,7 +225,7 @@ impl HeadFollower {
         {
             let view = self.context.view.borrow();
             let names_it = |known: &&ShardView| {
-                known.head.as_ref().is_some_and(|head| entry_of(head.document(), target).is_some())
+                known.head.as_ref().is_some_and(|head| find_head_entry(head.document(), target).is_some())
             };
             // AGENT-12: a removed target may return in any shard.
             self.subscription = match view.shard_of(target).filter(names_it) {
@@ -241,7 +241,7 @@ impl HeadFollower {
     }
 
     /// Switches to the root of the next epoch if one exists, and returns whether it does (rule AGENT-10).
-    async fn follow_root(&mut self) -> Result<bool, AgentError> {
+    async fn switch_to_next_root(&mut self) -> Result<bool, AgentError> {
         let newest = self.state_dir.roots().newest();
         let next = newest.committee().epoch().next();
         let verified = |envelope: &[u8]| {
@@ -262,7 +262,7 @@ impl HeadFollower {
         &mut self,
         round: &RequestRoundResult<CertifiedHeads>,
     ) -> Result<(), AgentError> {
-        self.context.count_refused_heads(self.context.emit_faults(round).await?);
+        self.context.add_rejected_head_count(self.context.emit_faults(round).await?);
         let (answered, needed) = (round.answered, self.context.replicas.needed());
         let before = self.answered.replace(answered);
         let (enough, was_enough) = (answered >= needed, before.is_none_or(|reported| reported >= needed));
@@ -288,7 +288,7 @@ fn update_target_shards(view: &mut AgentView, head: &Head, scope: AgentScope) ->
         Some(shard) => {
             *shard != head.shard
                 && newest(shard)
-                    .is_none_or(|other| other.time < head.time || entry_of(other, target).is_none())
+                    .is_none_or(|other| other.time < head.time || find_head_entry(other, target).is_none())
         }
     };
     let added: Vec<_> =
@@ -322,12 +322,12 @@ impl HeadResponseValidator<'_> {
         trust: &TrustConfig,
         is_guess: bool,
         envelopes: &[Envelope],
-    ) -> HeadAdmission<CertifiedHeads> {
+    ) -> HeadValidation<CertifiedHeads> {
         let envelope = match envelopes {
-            [] => return HeadAdmission::NoNews,
+            [] => return HeadValidation::NoNews,
             [envelope] => envelope.to_json(),
             _ => {
-                return HeadAdmission::Refused(ResponseFault::new(
+                return HeadValidation::Refused(ResponseFault::new(
                     ResponseFaultKind::Malformed,
                     "the response contains more than one head for one shard",
                 ));
@@ -345,32 +345,32 @@ impl HeadResponseValidator<'_> {
         });
         let got = match admitted {
             Ok(head) if head.document().number > self.current_request.known_head_number(trust.shard) => {
-                return HeadAdmission::Admitted(vec![head]);
+                return HeadValidation::Admitted(vec![head]);
             }
             Ok(head) => head.document().number,
             Err(HeadRefusal::GoneBack { got, .. }) => got,
             Err(HeadRefusal::NotNamed(_)) if is_guess => {
                 self.signals.is_wrong_guess = true;
-                return HeadAdmission::NoNews;
+                return HeadValidation::NoNews;
             }
-            Err(refusal) => return self.refuse(refusal),
+            Err(refusal) => return self.reject_head(refusal),
         };
         let asked = self.original_request.known_head_number(trust.shard);
-        if got > asked { HeadAdmission::NoNews } else { outdated_head(got, asked) }
+        if got > asked { HeadValidation::NoNews } else { classify_as_outdated_head(got, asked) }
     }
 
     /// Validates a response with the heads of all shards. One invalid head invalidates the whole response.
     /// Otherwise the replica would count as having responded for a shard for which it sent no valid head.
-    fn validate_for_all_shards(&mut self, envelopes: &[Envelope]) -> HeadAdmission<CertifiedHeads> {
-        let (mut news, mut without_news, mut last) = (Vec::new(), HeadAdmission::NoNews, None);
+    fn validate_for_all_shards(&mut self, envelopes: &[Envelope]) -> HeadValidation<CertifiedHeads> {
+        let (mut news, mut without_news, mut last) = (Vec::new(), HeadValidation::NoNews, None);
         for envelope in envelopes {
             let head = match verify_head(&self.view.roots, &envelope.to_json()) {
                 Ok(head) => head,
-                Err(refusal) => return self.refuse(refusal),
+                Err(refusal) => return self.reject_head(refusal),
             };
             let Head { shard, number, .. } = *head.document();
             if last.replace(shard) >= Some(shard) {
-                return HeadAdmission::Refused(ResponseFault::new(
+                return HeadValidation::Refused(ResponseFault::new(
                     ResponseFaultKind::Malformed,
                     "heads are not sorted by shard",
                 ));
@@ -381,30 +381,31 @@ impl HeadResponseValidator<'_> {
             match check_high_water_mark(self.high_water_mark(shard), head) {
                 Ok(head) if number > self.current_request.known_head_number(shard) => news.push(head),
                 Ok(_) | Err(HeadRefusal::GoneBack { .. }) => {}
-                Err(refusal) => return self.refuse(refusal),
+                Err(refusal) => return self.reject_head(refusal),
             }
             // An equal number is not a fault, because replicas of the first release always send all heads.
             if number < self.original_request.known_head_number(shard) {
-                without_news = outdated_head(number, self.original_request.known_head_number(shard));
+                without_news =
+                    classify_as_outdated_head(number, self.original_request.known_head_number(shard));
             }
         }
-        if news.is_empty() { without_news } else { HeadAdmission::Admitted(news) }
+        if news.is_empty() { without_news } else { HeadValidation::Admitted(news) }
     }
 
-    fn refuse(&mut self, refusal: HeadRefusal) -> HeadAdmission<CertifiedHeads> {
+    fn reject_head(&mut self, refusal: HeadRefusal) -> HeadValidation<CertifiedHeads> {
         self.signals.has_newer_epoch |=
             matches!(refusal, HeadRefusal::OtherEpoch { got, newest } if got > newest);
         let fault = fault_from_refusal(&refusal);
         if let HeadRefusal::Equivocation { proof, .. } = refusal {
             self.signals.contradiction = Some(proof);
         }
-        HeadAdmission::Refused(fault)
+        HeadValidation::Refused(fault)
     }
 }
 
-fn outdated_head(got: HeadNumber, asked: HeadNumber) -> HeadAdmission<CertifiedHeads> {
+fn classify_as_outdated_head(got: HeadNumber, asked: HeadNumber) -> HeadValidation<CertifiedHeads> {
     let why = format_args!("the replica sent head {got}, but the agent asked for a head newer than {asked}");
-    HeadAdmission::Old(ResponseFault::new(ResponseFaultKind::OldHead, why))
+    HeadValidation::Old(ResponseFault::new(ResponseFaultKind::OldHead, why))
 }
 
 fn fault_from_refusal(refusal: &HeadRefusal) -> ResponseFault {

@@ -260,7 +260,10 @@ mod tests {
         insight.record_event(&target(), &AgentEvent::AlreadyThere { seq: CycleNumber::new(7), state });
         insight.record_event(&target(), &AgentEvent::Idle { why: "up to date".to_owned() });
         let fails = |dependency: &SharedCircuitBreaker| {
-            dependency.try_start().expect("the circuit breaker allows an attempt").failed("it is down", None);
+            dependency
+                .try_start()
+                .expect("the circuit breaker allows an attempt")
+                .record_failure("it is down", None);
         };
         fails(&insight.0.replicas[0]);
         assert_eq!(

@@ -34,7 +34,7 @@ use quorate_execute::feed::{AGENT_HEADER, HEADS_HEADER, RULES_HEADER, TARGET_HEA
 use quorate_runtime::{
     circuit_breaker::CircuitBreakerLimits,
     dependencies::{InFlightAttempt, SharedCircuitBreaker},
-    http::client::{HttpClient, HttpResponse, ResponseLimits, end_attempt},
+    http::client::{HttpClient, HttpResponse, ResponseLimits, record_attempt_outcome},
 };
 use quorate_types::{
     CommitteeSize, CycleNumber, Digest, Envelope, Epoch, HeadNumber, KeyId, MAX_ENVELOPE_BYTES, Millis,
@@ -134,7 +134,7 @@ pub(crate) struct RequestRoundResult<T> {
 
 /// The result of validating a replica's head.
 #[derive(Debug)]
-pub(crate) enum HeadAdmission<T> {
+pub(crate) enum HeadValidation<T> {
     /// The head is valid and new.
     Admitted(T),
     /// The head was new when it was requested, but the agent has since received it from other replicas.
@@ -362,7 +362,7 @@ impl AgentReplicaClient {
         &self,
         questions: &mut PendingHeadRequests,
         question: &Arc<HeadPollRequest>,
-        mut admit: impl FnMut(&[Envelope], &HeadPollRequest) -> HeadAdmission<T>,
+        mut admit: impl FnMut(&[Envelope], &HeadPollRequest) -> HeadValidation<T>,
     ) -> RequestRoundResult<T> {
         // Cancel requests for other shards, because their responses must not count for these.
         if questions.shards.as_ref() != Some(&question.shards) {
@@ -381,27 +381,27 @@ impl AgentReplicaClient {
         {
             if has_recovered {
                 for other in self.peers.iter().filter(|other| other.address != peer.address) {
-                    other.breaker.wake();
+                    other.breaker.end_backoff();
                     self.send_head_request(questions, other, question);
                 }
             }
             let replica = Arc::clone(&peer.address);
             let heads = response.and_then(|response| parse_response::<Heads>(&response));
             match heads.map(|Heads { heads }| admit(&heads, &request)) {
-                Ok(HeadAdmission::Admitted(head)) => {
+                Ok(HeadValidation::Admitted(head)) => {
                     round.answered += 1;
                     round.accepted.push(head);
                 }
                 // This response belongs to an earlier round, so send the current round's request now.
-                Ok(HeadAdmission::NoNews) if request.after != question.after => {
+                Ok(HeadValidation::NoNews) if request.after != question.after => {
                     self.send_head_request(questions, &peer, question);
                 }
-                Ok(HeadAdmission::NoNews) => round.answered += 1,
-                Ok(HeadAdmission::Old(fault)) => {
+                Ok(HeadValidation::NoNews) => round.answered += 1,
+                Ok(HeadValidation::Old(fault)) => {
                     round.answered += 1;
                     round.faults.push((replica, fault));
                 }
-                Ok(HeadAdmission::Refused(fault)) | Err(fault) => round.faults.push((replica, fault)),
+                Ok(HeadValidation::Refused(fault)) | Err(fault) => round.faults.push((replica, fault)),
             }
         }
         round
@@ -425,7 +425,7 @@ impl AgentReplicaClient {
         let url = format!("{}{path}", peer.address);
         questions.responses.spawn(async move {
             let answer = client.send(Method::GET, &url, headers, Bytes::new(), bounds).await;
-            let has_recovered = end_attempt(attempt, &answer);
+            let has_recovered = record_attempt_outcome(attempt, &answer);
             HeadPollResponse {
                 peer,
                 has_recovered,
@@ -495,7 +495,7 @@ impl AgentReplicaClient {
                     ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_RECEIPT_RESPONSE_BYTES };
                 let url = format!("{address}/v1/receipts");
                 let answer = client.post(&url, "application/json", body, bounds).await;
-                end_attempt(attempt, &answer);
+                record_attempt_outcome(attempt, &answer);
                 (address, answer.map_err(|error| ResponseFault::from_http_error(&error)))
             });
         }
@@ -532,7 +532,7 @@ impl AgentReplicaClient {
             let (client, url) = (self.client.clone(), format!("{address}{path}"));
             asked.spawn(async move {
                 let answer = client.get(&url, bounds).await;
-                end_attempt(attempt, &answer);
+                record_attempt_outcome(attempt, &answer);
                 (address, answer.map_err(|error| ResponseFault::from_http_error(&error)))
             });
         }

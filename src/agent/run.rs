@@ -21,7 +21,7 @@ use crate::{
     pull::AgentReplicaClient,
     state_file::StateFile,
     supervise::supervise,
-    worker::{Grant, TargetWorker},
+    worker::{TargetAuthorization, TargetWorker},
 };
 use quorate_execute::agent::TrustConfig;
 use quorate_types::{SecretKey, TargetId};
@@ -88,7 +88,7 @@ impl<A: Actuator + 'static> Agent<A> {
         let common = Arc::new(AgentContext::new(settings, &directory));
         let wanted = HeadSubscription::Target { target: target.clone(), shard, is_guess: false };
         let follower = HeadFollower::new(Arc::clone(&common), directory, wanted, state.head().cloned());
-        let grant = Grant::OneTarget { owners: common.paths.read_owners()? };
+        let grant = TargetAuthorization::OneTarget { owners: common.paths.read_owners()? };
         let worker = TargetWorker::new(
             common,
             (target.clone(), grant),

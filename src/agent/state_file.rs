@@ -154,7 +154,7 @@ impl AgentStateDir {
         }
         let locked = Self::lock(directory, pinned)?;
         let made = [TARGETS, HEADS].iter().try_for_each(|name| fs::create_dir_all(directory.join(name)));
-        made.and_then(|()| locked.paths.flush()).map_err(|source| locked.paths.dir_error(source))?;
+        made.and_then(|()| locked.paths.sync_directory()).map_err(|source| locked.paths.dir_error(source))?;
         Ok(locked)
     }
 
@@ -198,7 +198,7 @@ impl AgentStateDir {
     }
 
     /// Reads each shard's high-water mark, which identifies the newest head that the agent has accepted.
-    pub(crate) fn read_head_marks(&self) -> Result<Vec<HeadHighWaterMark>, StateFileError> {
+    pub(crate) fn read_high_water_marks(&self) -> Result<Vec<HeadHighWaterMark>, StateFileError> {
         let failed = |source| self.paths.dir_error(source);
         let mut marks: Vec<HeadHighWaterMark> = Vec::new();
         for entry in fs::read_dir(self.paths.0.join(HEADS)).map_err(failed)? {
@@ -232,7 +232,7 @@ impl AgentStateDir {
     /// # Errors
     /// Returns [`StateFileError::Folder`] if the file cannot be removed.
     pub fn clear(&self) -> Result<(), StateFileError> {
-        let removed = fs::remove_file(self.paths.0.join(STOPPED)).and_then(|()| self.paths.flush());
+        let removed = fs::remove_file(self.paths.0.join(STOPPED)).and_then(|()| self.paths.sync_directory());
         removed.map_err(|source| self.paths.dir_error(source))
     }
 }
@@ -286,7 +286,7 @@ impl StatePaths {
         write_json(&self.0.join(STOPPED), proof)
     }
 
-    fn flush(&self) -> io::Result<()> {
+    fn sync_directory(&self) -> io::Result<()> {
         File::open(&self.0)?.sync_all()
     }
 
@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn the_state_of_another_target_is_refused() {
+    fn a_state_file_that_belongs_to_another_target_is_rejected() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let (file, state) = open(directory.path()).expect("it is new");
         file.save(&state).expect("the directory is writable");

@@ -44,7 +44,7 @@ pub(crate) async fn supervise<A: Actuator + 'static>(
             ended = refresh_rosters(&common) => ended,
             never = report_states(&common) => never,
         };
-        if let Some(proof) = common.contradiction().filter(|_| common.scope == AgentScope::Many) {
+        if let Some(proof) = common.equivocation_proof().filter(|_| common.scope == AgentScope::Many) {
             ended = ended.and(common.emit_contradiction(&proof).await);
         }
         if ended.is_err() {
@@ -67,7 +67,7 @@ pub(crate) async fn supervise<A: Actuator + 'static>(
         }
         ended = &mut work => ended?,
     }
-    common.contradiction().map_or(Ok(()), |proof| {
+    common.equivocation_proof().map_or(Ok(()), |proof| {
         Err(AgentError::Equivocation { contradiction: proof.digest(), folder: common.paths.dir().to_owned() })
     })
 }

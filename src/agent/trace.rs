@@ -44,7 +44,7 @@ impl AgentTrace {
             AgentEvent::TakenBack { .. } => self.add_substage("take back", now),
             AgentEvent::ReceiptSent { .. } => {
                 self.add_substage("receipt", now);
-                self.record(target.as_ref(), now);
+                self.finish_plan_trace(target.as_ref(), now);
             }
             AgentEvent::Started { .. }
             | AgentEvent::Serving { .. }
@@ -77,13 +77,14 @@ impl AgentTrace {
         }
     }
 
-    fn record(&mut self, target: Option<&TargetId>, now: UnixMillis) {
+    fn finish_plan_trace(&mut self, target: Option<&TargetId>, now: UnixMillis) {
         let Some(TracedPlan { seq, started, parts, .. }) = self.current_plan.take() else { return };
         let cycle = i64::try_from(seq.number()).unwrap_or(i64::MAX);
-        let stage =
-            CycleStage::new("act", system_time(started), system_time(now)).with("quorate.cycle", cycle);
-        let stage =
-            target.into_iter().fold(stage, |stage, target| stage.with("quorate.target", target.to_string()));
+        let stage = CycleStage::new("act", system_time(started), system_time(now))
+            .with_attribute("quorate.cycle", cycle);
+        let stage = target
+            .into_iter()
+            .fold(stage, |stage, target| stage.with_attribute("quorate.target", target.to_string()));
         self.tracer.record(self.cluster, seq, parts.into_iter().fold(stage, CycleStage::with_child));
     }
 }

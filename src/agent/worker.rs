@@ -14,7 +14,7 @@ mod grant;
 mod observe;
 mod receipts;
 
-pub(crate) use self::grant::Grant;
+pub(crate) use self::grant::TargetAuthorization;
 use self::{apply::ChangeTiming, events::LastEmittedEvents, grant::WorkerPermission, receipts::Backoff};
 use crate::{
     actuator::{Actuator, ActuatorError},
@@ -33,7 +33,7 @@ use quorate_documents::{
 };
 use quorate_execute::agent::{
     AgentState, AgentStep, DecisionInputs, Equivocation, Freshness, IdleReason, PlanProgress, TrustConfig,
-    decide_next_step, entry_of,
+    decide_next_step, find_head_entry,
 };
 use quorate_runtime::{
     causes::with_causes, circuit_breaker::CircuitBreakerLimits, clock::wall_clock,
@@ -75,7 +75,7 @@ pub(crate) struct TargetWorker<A> {
     /// The circuit breaker for reads of this target.
     breaker: SharedCircuitBreaker,
     envelopes_dir: Option<PathBuf>,
-    grant: Grant,
+    grant: TargetAuthorization,
     /// Whether the target no longer qualifies to be served by this agent, in which case the worker exits.
     should_exit: bool,
     /// The time when the next periodic read of the target's state is due. `None` means immediately.
@@ -99,12 +99,12 @@ pub(crate) struct TargetWorker<A> {
 impl<A: Actuator> TargetWorker<A> {
     pub(crate) fn new(
         context: Arc<AgentContext>,
-        (target, grant): (TargetId, Grant),
+        (target, grant): (TargetId, TargetAuthorization),
         mut state: AgentState,
         actuator: A,
         engine: EngineLimiter,
     ) -> Result<Box<Self>, AgentError> {
-        state.sign_outbox(&context.key);
+        state.sign_pending_receipts_again(&context.key);
         let envelopes_dir = context.envelopes_dir.as_ref().map(|directory| match context.scope {
             AgentScope::One => directory.clone(),
             AgentScope::Many => directory.join(target.file_name()),
@@ -135,7 +135,7 @@ impl<A: Actuator> TargetWorker<A> {
             retry_at: None,
             fetch_backoff: Backoff::default(),
             receipt_backoff: Backoff::default(),
-            was_stopped_at_start: context.contradiction().is_some(),
+            was_stopped_at_start: context.equivocation_proof().is_some(),
             last_emitted: LastEmittedEvents::default(),
             context,
         };
@@ -174,8 +174,8 @@ impl<A: Actuator> TargetWorker<A> {
             }
         }
         // Persist a stop that the follower has just accepted, so that it survives a restart.
-        self.catch_up().await?;
-        if let Some(proof) = self.context.contradiction() {
+        self.copy_latest_roots_and_head().await?;
+        if let Some(proof) = self.context.equivocation_proof() {
             Box::pin(self.stop_on_contradiction(&proof)).await?;
         }
         Ok(self.trust.target)
@@ -191,7 +191,7 @@ impl<A: Actuator> TargetWorker<A> {
 
     /// Copies the agent's latest accepted roots and head into this target's worker. Returns whether that head
     /// is newer than the one that the worker had.
-    async fn catch_up(&mut self) -> Result<bool, AgentError> {
+    async fn copy_latest_roots_and_head(&mut self) -> Result<bool, AgentError> {
         let (roots, shard) = {
             let view = self.rounds.borrow();
             self.trust.stale_after = self.context.stale_after(&view);
@@ -202,7 +202,7 @@ impl<A: Actuator> TargetWorker<A> {
             self.trust.roots = roots;
             self.save_root()?;
         }
-        let refused = self.context.refused_heads();
+        let refused = self.context.rejected_head_count();
         self.state.count_refused_documents(refused - std::mem::replace(&mut self.refused_heads, refused));
         let Some(ShardView { head, mark, freshness, .. }) = shard else { return Ok(false) };
         let has_risen = self.state.raise_shared_head(&mark);
@@ -226,7 +226,7 @@ impl<A: Actuator> TargetWorker<A> {
         head: Option<&Certified<Head>>,
         freshness: Freshness,
     ) -> (Option<HeadEntry>, bool) {
-        let entry = head.and_then(|head| entry_of(head.document(), &self.trust.target)).cloned();
+        let entry = head.and_then(|head| find_head_entry(head.document(), &self.trust.target)).cloned();
         (entry, freshness.is_stale(self.trust.stale_after, self.context.stopwatch.elapsed()))
     }
 
@@ -236,7 +236,7 @@ impl<A: Actuator> TargetWorker<A> {
         use AgentStep::{AlreadyBack, AlreadyThere, Apply, Discard, Fetch, Read, Refuse, Stop, Wait};
         let (mut plan, mut observed, mut judged_by) = (None, None, None);
         for _ in 0..STEPS_PER_ROUND {
-            let has_risen = self.catch_up().await?;
+            let has_risen = self.copy_latest_roots_and_head().await?;
             let premises = self.decision_inputs(self.head.as_deref(), self.freshness);
             let permission = self.check_permission().await?;
             self.should_exit = permission == WorkerPermission::Exit;
@@ -277,7 +277,7 @@ impl<A: Actuator> TargetWorker<A> {
                     }
                 }
                 Read(of) => {
-                    observed = self.read(&of, Priority::Normal).await?;
+                    observed = self.read_target_state(&of, Priority::Normal).await?;
                     if observed.is_none() {
                         return Ok(());
                     }
@@ -341,7 +341,7 @@ impl<A: Actuator> TargetWorker<A> {
 
     /// Waits for an engine permit. Returns `None` if the wait is interrupted.
     async fn wait_for_permit(&self, priority: Priority) -> Option<EnginePermit> {
-        self.unless_interrupted(self.engine.acquire_permit(if self.breaker.is_down() {
+        self.run_unless_interrupted(self.engine.acquire_permit(if self.breaker.is_down() {
             Priority::Low
         } else {
             priority
@@ -351,7 +351,7 @@ impl<A: Actuator> TargetWorker<A> {
 
     /// Runs `work`, but cancels it and returns `None` if the agent shuts down, the target's entry in the head
     /// changes, or heads become stale or fresh.
-    async fn unless_interrupted<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    async fn run_unless_interrupted<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let premises = |view: &AgentView| {
             view.shard_of(&self.trust.target)
                 .map(|shard| self.decision_inputs(shard.head.as_deref(), shard.freshness))
@@ -367,7 +367,7 @@ impl<A: Actuator> TargetWorker<A> {
     }
 
     /// Reads the target's state. Returns `None` if it cannot be read right now.
-    async fn read(
+    async fn read_target_state(
         &mut self,
         plan: &Certified<Plan>,
         priority: Priority,
@@ -385,11 +385,11 @@ impl<A: Actuator> TargetWorker<A> {
         }
         match Box::pin(self.actuator.read(plan.document())).await {
             Ok(state) => {
-                attempt.succeeded();
+                attempt.record_success();
                 Ok(Some(state))
             }
             Err(error) => {
-                attempt.failed(&error, error.retry_after());
+                attempt.record_failure(&error, error.retry_after());
                 self.handle_read_error(plan.document().seq, &error).await.map(|()| None)
             }
         }
@@ -397,7 +397,7 @@ impl<A: Actuator> TargetWorker<A> {
 
     async fn handle_read_error(&mut self, seq: CycleNumber, error: &ActuatorError) -> Result<(), AgentError> {
         self.engine.apply_retry_after(error);
-        self.report(TargetReadResult::Unreadable, wall_clock());
+        self.report_observed_state(TargetReadResult::Unreadable, wall_clock());
         let error = with_causes(error);
         if self.last_emitted.error.as_ref() == Some(&error) {
             return Ok(());
@@ -436,7 +436,7 @@ impl<A: Actuator> TargetWorker<A> {
         if let PlanProgress::Applying { .. } = mark.progress {
             return Ok(());
         }
-        let Some(state) = self.read(&mark.plan, Priority::Normal).await? else { return Ok(()) };
+        let Some(state) = self.read_target_state(&mark.plan, Priority::Normal).await? else { return Ok(()) };
         let outcome = ReceiptOutcome::Refused { why: Refusal::Contradiction };
         self.finish_plan_with_progress(mark.plan, mark.progress, outcome, state, state).await
     }

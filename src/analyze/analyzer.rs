@@ -378,12 +378,12 @@ impl PolicyAnalyzer {
         budget: &mut FindingBudget,
     ) -> Option<Finding> {
         let finding = self.run_detector(moment, sight, budget);
-        self.check_blindness(moment, sight, finding.as_ref()).or(finding)
+        self.check_missing_readings(moment, sight, finding.as_ref()).or(finding)
     }
 
     /// Updates how long the policy has had no usable readings, and returns a `Blind` finding once that is too
     /// long (ANA-F1, ANA-F2).
-    fn check_blindness(
+    fn check_missing_readings(
         &mut self,
         moment: WindowContext,
         sight: DetectorInput<'_>,
@@ -498,7 +498,7 @@ impl ConditionDetector {
             // Having no samples is normal for the event count, so check only the other series.
             Self::Detection(detection) if detection.counts_events() => (1..=further).any(is_missing),
             Self::Detection(_) => (0..=further).any(is_missing),
-            Self::Expression(expression) => expression.blocking_input(sight).is_some_and(is_missing),
+            Self::Expression(expression) => expression.missing_input_index(sight).is_some_and(is_missing),
             // Missing samples are what this detector reports.
             Self::Absence(_) => false,
             // A conservation policy has no action, so it has no fallback.

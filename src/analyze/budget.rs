@@ -117,7 +117,7 @@ mod tests {
     use super::{
         Condition, FindingBudgets, MAX_FINDINGS_PER_PERIOD, Millis, Policy, Rules, Symptom, UnixMillis,
     };
-    use quorate_documents::{fixtures::finding_policy, policy::DetectorSpec};
+    use quorate_documents::{fixtures::policy_without_action, policy::DetectorSpec};
 
     #[test]
     fn template_instances_have_separate_budgets_and_other_policies_share_one_per_source() {
@@ -126,7 +126,7 @@ mod tests {
                 detection: Box::new(DetectorSpec::Outlier),
                 hold: Millis::ZERO,
             },
-            ..finding_policy(name)
+            ..policy_without_action(name)
         });
         let mut budgets = FindingBudgets::new(Rules::Two, &policies);
         let granted = [0, 1, 2, 3].map(|index| {

@@ -46,7 +46,7 @@ const DURATION_DECAY: (i128, i128) = (15, 16);
 const TREND_DIVISOR: i128 = 4;
 /// The time without a job arrival after which the estimated arrival rate drops to zero, as a multiple of the
 /// period over which that rate is smoothed (ANA-C9).
-const IDLE_PERIODS: i128 = 2;
+const IDLE_PERIODS_UNTIL_ZERO_RATE: i128 = 2;
 
 /// The lower bound, median and upper bound of a value.
 type LowMedianHigh = [i128; 3];
@@ -203,7 +203,7 @@ impl CapacityDetector {
             ends(reading).filter(|_| !is_partial || !reading.value().is_some_and(Interval::is_open))
         };
         if let (Some(work), Some(completions)) = (exact(side.work), exact(side.completions)) {
-            self.learn_work(work, completions);
+            self.update_job_duration(work, completions);
         }
         let has_rate = self.state.rate.is_some();
         // A rate from before a gap must not add slots to an engine that is idle.
@@ -211,7 +211,7 @@ impl CapacityDetector {
         if is_partial && is_idle && self.state.last_samples == LastSampledWindow::Unknown {
             self.state.rate = self.state.rate.map(|[_, median, high]| [0, median, high]);
         }
-        self.learn_arrivals(moment, arrivals);
+        self.record_arrivals(moment, arrivals);
         let wanted = side
             .backlog
             .value()
@@ -239,7 +239,7 @@ impl CapacityDetector {
     }
 
     /// Updates the job duration estimate (ANA-C1).
-    fn learn_work(&mut self, work: LowMedianHigh, completions: LowMedianHigh) {
+    fn update_job_duration(&mut self, work: LowMedianHigh, completions: LowMedianHigh) {
         let has_finished = completions[2] > 0;
         let aged = |old: i128, new: i128| {
             if has_finished { old * DURATION_DECAY.0 / DURATION_DECAY.1 + new } else { old + new }
@@ -251,25 +251,27 @@ impl CapacityDetector {
     }
 
     /// Updates the arrival rate, and sets it to zero after a long time without arrivals (ANA-C2, ANA-C9).
-    fn learn_arrivals(&mut self, moment: WindowContext, arrivals: LowMedianHigh) {
+    fn record_arrivals(&mut self, moment: WindowContext, arrivals: LowMedianHigh) {
         let now = moment.window_end();
         let last = self.state.last_samples.advance(moment.rules, now, arrivals[2] > 0);
         match (std::mem::replace(&mut self.state.last_samples, last).closed_at(), self.state.rate) {
-            (Some(since), _) => self.learn_rate(arrivals, now.since(since)),
-            (None, None) if !moment.rules.tracks_last_arrival() => self.learn_rate(arrivals, moment.length),
+            (Some(since), _) => self.update_smoothed_rate(arrivals, now.since(since)),
+            (None, None) if !moment.rules.tracks_last_arrival() => {
+                self.update_smoothed_rate(arrivals, moment.length);
+            }
             // The period over which these jobs arrived is unknown.
             (None, _) => {}
         }
         let believed_ms = i128::from(self.smooth.as_millis()).max(self.job_duration(2).unwrap_or(0) / 1000);
         if let LastSampledWindow::Arrived { arrival, .. } = last
-            && i128::from(now.since(arrival).as_millis()) > IDLE_PERIODS * believed_ms
+            && i128::from(now.since(arrival).as_millis()) > IDLE_PERIODS_UNTIL_ZERO_RATE * believed_ms
         {
             (self.state.rate, self.state.trend) = (self.state.rate.map(|_| [0; 3]), 0);
         }
     }
 
     /// Updates the smoothed rate and its trend (ANA-C3).
-    fn learn_rate(&mut self, arrivals: LowMedianHigh, passed: Millis) {
+    fn update_smoothed_rate(&mut self, arrivals: LowMedianHigh, passed: Millis) {
         let passed_ms = i128::from(passed.as_millis().max(1));
         let new = arrivals.map(|number| (number * 1_000_000 / passed_ms).min(MAX_RATE));
         let Some(old) = self.state.rate else {

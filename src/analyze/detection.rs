@@ -47,7 +47,7 @@ struct CurrentAnomaly {
 /// One set of input values for a detector: a single value from the range (lower bound to upper bound) of each
 /// series that it reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct PointChoice {
+struct DetectorTestPoint {
     primary: Quantity,
     secondary: Quantity,
 }
@@ -135,7 +135,7 @@ impl AnomalyDetector {
         let found = run_detector(
             &mut self.detector.clone(),
             moment.window_end(),
-            PointChoice { primary: value.low, secondary: Quantity::ZERO },
+            DetectorTestPoint { primary: value.low, secondary: Quantity::ZERO },
         );
         let found =
             found.map(|explanation| (explanation.since, to_quantity(explanation.seen.reference_value())));
@@ -224,9 +224,9 @@ impl AnomalyDetector {
     /// intervals: one extreme, the medians, and the other extreme. If the detector reads two series, the sets
     /// are ordered from least to most likely to produce a finding. Returns `None` if the second series lacks
     /// a usable value.
-    fn pick_test_points(&self, own: Interval, beside: IndicatorReading) -> Option<[PointChoice; 3]> {
+    fn pick_test_points(&self, own: Interval, beside: IndicatorReading) -> Option<[DetectorTestPoint; 3]> {
         let choices = |own: [Quantity; 3], beside: [Quantity; 3]| {
-            [0, 1, 2].map(|end| PointChoice { primary: own[end], secondary: beside[end] })
+            [0, 1, 2].map(|end| DetectorTestPoint { primary: own[end], secondary: beside[end] })
         };
         match (&self.detector, beside) {
             (
@@ -264,7 +264,7 @@ impl AnomalyDetector {
 
     /// Updates the detector with the interval's median, and tests the lower and upper bounds against the
     /// detector's state from before that update (ANA-U1, ANA-U2).
-    fn evaluate(&mut self, moment: WindowContext, value: Interval, choices: [PointChoice; 3]) {
+    fn evaluate(&mut self, moment: WindowContext, value: Interval, choices: [DetectorTestPoint; 3]) {
         let at = moment.window_end();
         let [least, middle, most] = choices;
         let is_point = least == middle && middle == most;
@@ -326,8 +326,12 @@ impl AnomalyDetector {
     }
 }
 
-fn run_detector(detector: &mut SeriesDetector, at: UnixMillis, choice: PointChoice) -> Option<Explanation> {
-    let PointChoice { primary, secondary } = choice;
+fn run_detector(
+    detector: &mut SeriesDetector,
+    at: UnixMillis,
+    choice: DetectorTestPoint,
+) -> Option<Explanation> {
+    let DetectorTestPoint { primary, secondary } = choice;
     let verdict = match detector {
         SeriesDetector::BurnRate(burn_rate) => burn_rate.count(at, primary, secondary),
         SeriesDetector::Stall(stall) => {
@@ -355,15 +359,15 @@ fn run_detector(detector: &mut SeriesDetector, at: UnixMillis, choice: PointChoi
 /// All three must be anomalous, and no completely normal value may lie between them. Each result gives the
 /// distance to the nearest normal value, so two neighbouring values must be closer together than the sum of
 /// their distances.
-fn is_anomalous_throughout(choices: [PointChoice; 3], found: [Option<Explanation>; 3]) -> bool {
+fn is_anomalous_throughout(choices: [DetectorTestPoint; 3], found: [Option<Explanation>; 3]) -> bool {
     /// A safety factor against floating-point rounding. If a normal value lies between two anomalous values,
     /// their distances to it add up to exactly the gap between them. Rounding must not make that gap look
     /// smaller than the sum.
-    const ROUNDING: f64 = 1.0 - 1e-9;
+    const ROUNDING_MARGIN: f64 = 1.0 - 1e-9;
     let [Some(low), Some(middle), Some(high)] = found else { return false };
     let near = |one: usize, other: usize, apart: f64| {
         let (one, other) = (choices[one].primary, choices[other].primary);
-        one == other || other.minus(one).to_f64().abs() < ROUNDING * apart
+        one == other || other.minus(one).to_f64().abs() < ROUNDING_MARGIN * apart
     };
     near(0, 1, low.seen.distance_from_normal() + middle.seen.distance_from_normal())
         && near(1, 2, middle.seen.distance_from_normal() + high.seen.distance_from_normal())

@@ -96,8 +96,8 @@ impl ExpressionDetector {
 
     /// Returns the index of the series whose missing value prevents the expression from being evaluated, if
     /// any. Index 0 is the policy's main series.
-    pub(crate) fn blocking_input(&self, sight: DetectorInput<'_>) -> Option<usize> {
-        match self.expression.steps().get(self.unknown_step(sight)?) {
+    pub(crate) fn missing_input_index(&self, sight: DetectorInput<'_>) -> Option<usize> {
+        match self.expression.steps().get(self.unknown_step_index(sight)?) {
             Some(ExpressionStep::Input(input)) => Some(usize::from(*input)),
             Some(_) | None => None,
         }
@@ -120,7 +120,7 @@ impl ExpressionDetector {
 
     /// Returns the index of the expression's evaluation step whose missing value leaves the expression
     /// undecided, if any.
-    fn unknown_step(&self, sight: DetectorInput<'_>) -> Option<usize> {
+    fn unknown_step_index(&self, sight: DetectorInput<'_>) -> Option<usize> {
         match self.evaluate(sight) {
             StepValue::Unknown(step) => Some(step),
             StepValue::Condition(_) | StepValue::Number(_) => None,

@@ -114,7 +114,7 @@ mod tests {
     use super::{PAGE_TEXT_BYTES, text_page};
 
     #[test]
-    fn a_page_of_text_ends_between_characters() {
+    fn a_page_of_text_never_splits_a_utf8_character() {
         let text = "x".repeat(PAGE_TEXT_BYTES - 1) + "äb";
         assert_eq!(text_page(&text, 0).map(|(_, next)| next), Some(Some(PAGE_TEXT_BYTES - 1)));
         assert_eq!(text_page(&text, PAGE_TEXT_BYTES - 1), Some(("äb", None)));

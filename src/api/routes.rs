@@ -7,11 +7,11 @@ use crate::tokens::TokenScope;
 
 /// The scope list of a route that needs no token, such as a health check. Process supervisors have no token,
 /// and these responses contain nothing sensitive.
-const OPEN: &[TokenScope] = &[];
-const READERS: &[TokenScope] = &[TokenScope::Read, TokenScope::Operator];
-const AGENTS_AND_READERS: &[TokenScope] = &[TokenScope::Agent, TokenScope::Read, TokenScope::Operator];
-const AGENTS: &[TokenScope] = &[TokenScope::Agent];
-const OPERATORS: &[TokenScope] = &[TokenScope::Operator];
+const NO_TOKEN_NEEDED: &[TokenScope] = &[];
+const READER_SCOPES: &[TokenScope] = &[TokenScope::Read, TokenScope::Operator];
+const AGENT_AND_READER_SCOPES: &[TokenScope] = &[TokenScope::Agent, TokenScope::Read, TokenScope::Operator];
+const AGENT_SCOPES: &[TokenScope] = &[TokenScope::Agent];
+const OPERATOR_SCOPES: &[TokenScope] = &[TokenScope::Operator];
 
 macro_rules! routes {
     ($($name:ident = $path:literal, $scopes:ident;)*) => {
@@ -21,33 +21,33 @@ macro_rules! routes {
 }
 
 routes! {
-    LIVE = "/livez", OPEN;
-    READY = "/readyz", OPEN;
-    OPENAPI = "/v1/openapi.json", OPEN;
-    METRICS = "/metrics", READERS;
-    STATUS = "/v1/status", READERS;
-    STATUS_SUMMARY = "/v1/status/summary", READERS;
-    STATUS_TARGETS = "/v1/status/targets", READERS;
-    ADVICE = "/v1/advice", READERS;
-    BUNDLE = "/v1/bundles/{digest}", READERS;
-    EVIDENCE_LIST = "/v1/evidence", READERS;
-    EVIDENCE = "/v1/evidence/{digest}", READERS;
-    OUTDATED_AGENTS = "/v1/outdated-agents", READERS;
-    POLICIES = "/v1/policies", READERS;
-    POLICIES_TEXT = "/v1/policies/text", READERS;
-    REMOVED_TARGETS = "/v1/removed-targets", READERS;
-    REPLICAS = "/v1/replicas", READERS;
-    REPLICA_CASE = "/v1/replicas/{replica}/case", READERS;
-    SERIES = "/v1/series", READERS;
-    HEADS = "/v1/heads", AGENTS_AND_READERS;
-    PLANS = "/v1/plans", AGENTS_AND_READERS;
-    ROOT = "/v1/roots/{epoch}", AGENTS_AND_READERS;
-    ROSTER = "/v1/rosters/{shard}", AGENTS_AND_READERS;
-    RECEIPTS = "/v1/receipts", AGENTS;
-    STATE_REPORTS = "/v1/state-reports", AGENTS;
-    NEXT_ROOT = "/v1/roots", OPERATORS;
-    OPERATOR_REQUESTS = "/v1/operator-requests", OPERATORS;
-    OPERATOR_REQUEST = "/v1/operator-requests/{digest}", OPERATORS;
+    LIVE = "/livez", NO_TOKEN_NEEDED;
+    READY = "/readyz", NO_TOKEN_NEEDED;
+    OPENAPI = "/v1/openapi.json", NO_TOKEN_NEEDED;
+    METRICS = "/metrics", READER_SCOPES;
+    STATUS = "/v1/status", READER_SCOPES;
+    STATUS_SUMMARY = "/v1/status/summary", READER_SCOPES;
+    STATUS_TARGETS = "/v1/status/targets", READER_SCOPES;
+    ADVICE = "/v1/advice", READER_SCOPES;
+    BUNDLE = "/v1/bundles/{digest}", READER_SCOPES;
+    EVIDENCE_LIST = "/v1/evidence", READER_SCOPES;
+    EVIDENCE = "/v1/evidence/{digest}", READER_SCOPES;
+    OUTDATED_AGENTS = "/v1/outdated-agents", READER_SCOPES;
+    POLICIES = "/v1/policies", READER_SCOPES;
+    POLICIES_TEXT = "/v1/policies/text", READER_SCOPES;
+    REMOVED_TARGETS = "/v1/removed-targets", READER_SCOPES;
+    REPLICAS = "/v1/replicas", READER_SCOPES;
+    REPLICA_CASE = "/v1/replicas/{replica}/case", READER_SCOPES;
+    SERIES = "/v1/series", READER_SCOPES;
+    HEADS = "/v1/heads", AGENT_AND_READER_SCOPES;
+    PLANS = "/v1/plans", AGENT_AND_READER_SCOPES;
+    ROOT = "/v1/roots/{epoch}", AGENT_AND_READER_SCOPES;
+    ROSTER = "/v1/rosters/{shard}", AGENT_AND_READER_SCOPES;
+    RECEIPTS = "/v1/receipts", AGENT_SCOPES;
+    STATE_REPORTS = "/v1/state-reports", AGENT_SCOPES;
+    NEXT_ROOT = "/v1/roots", OPERATOR_SCOPES;
+    OPERATOR_REQUESTS = "/v1/operator-requests", OPERATOR_SCOPES;
+    OPERATOR_REQUEST = "/v1/operator-requests/{digest}", OPERATOR_SCOPES;
 }
 
 /// Returns the scopes of the route that serves `path`, or `None` if no listed route does. The slice is empty

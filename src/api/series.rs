@@ -32,14 +32,14 @@ impl ServedSeries {
     #[must_use]
     pub fn key(&self) -> SeriesKey {
         let attributes: Attributes = (self.attributes.iter())
-            .filter_map(|(name, value)| Some((name.clone(), attribute(value)?)))
+            .filter_map(|(name, value)| Some((name.clone(), attribute_value_from_json(value)?)))
             .collect();
         let (source, name) = (self.source.clone(), self.name.clone());
         SeriesKey { source, name, attributes, resource: Attributes::new() }
     }
 }
 
-fn attribute(value: &Value) -> Option<AttributeValue> {
+fn attribute_value_from_json(value: &Value) -> Option<AttributeValue> {
     let text = value.as_str().map(|text| AttributeValue::Text(text.to_owned()));
     text.or_else(|| value.as_bool().map(AttributeValue::Bool))
         .or_else(|| value.as_i64().map(AttributeValue::Integer))

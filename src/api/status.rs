@@ -244,7 +244,7 @@ pub struct PeerStatus {
 }
 
 impl PeerStatus {
-    fn unknown(index: ReplicaIndex) -> Self {
+    fn disconnected(index: ReplicaIndex) -> Self {
         Self { replica: index.to_string(), address: String::new(), connected: false, not_voting: false }
     }
 }
@@ -533,7 +533,7 @@ impl StatusSnapshot {
             cycle: CycleNumber::ZERO,
             windows: WindowStatus::default(),
             findings: Vec::new(),
-            peers: others.map(PeerStatus::unknown).collect(),
+            peers: others.map(PeerStatus::disconnected).collect(),
             store: StoreStatus { lag_max_heights, ..StoreStatus::default() },
             head: None,
             targets: genesis.targets.iter().map(TargetStatus::without_plan).collect(),

@@ -16,7 +16,7 @@ use quorate_types::{
     WindowIndex,
 };
 
-fn database() -> DependencyStatus {
+fn database_status() -> DependencyStatus {
     DependencyStatus {
         name: "database".to_owned(),
         state: DependencyState::Up,
@@ -107,7 +107,7 @@ pub fn snapshot() -> StatusSnapshot {
         recovery_alarm: None,
         works: ServiceLevel::Full,
         without: Vec::new(),
-        edges: vec![database()],
+        edges: vec![database_status()],
         expires: vec![Expiry { what: "root".to_owned(), at_ms: UnixMillis::new(4_000_000_000_000) }],
         conduct: None,
         margin: None,

@@ -30,7 +30,7 @@ const CLOCK_TOLERANCE: Millis = Millis::from_secs(30);
 
 /// The maximum number of steps that the agent performs after one poll for heads. It is enough to fetch a
 /// plan, read the target and apply a change, twice.
-const STEPS_PER_PULL: usize = 6;
+const MAX_STEPS_PER_POLL: usize = 6;
 
 /// The simulated agent of one target.
 #[derive(Debug)]
@@ -98,7 +98,7 @@ impl BacktestAgent {
             self.head = Some(head);
         }
         let (mut plan, mut observed) = (None, None);
-        for _ in 0..STEPS_PER_PULL {
+        for _ in 0..MAX_STEPS_PER_POLL {
             let situation = DecisionInputs {
                 head: self.head.as_ref(),
                 plan: plan.as_deref(),
@@ -147,7 +147,7 @@ impl BacktestAgent {
     /// immediately.
     fn apply(&mut self, plan: Certified<Plan>, before: DesiredState, aim: ApplyGoal, now: UnixMillis) {
         self.memory.start_applying(plan.clone(), before, aim);
-        self.state = aim.state_in(plan.document());
+        self.state = aim.target_state_for(plan.document());
         match aim {
             ApplyGoal::Desired => self.finish_plan(plan, ReceiptOutcome::Applied {}, before, now),
             ApplyGoal::Rollback => self.finish_rollback(plan, before, now),

@@ -45,11 +45,13 @@ pub fn parse(bytes: &[u8], work: &JobDurationModel) -> Result<Vec<WorkloadJob>, 
         let cells = row?;
         let row = columns.parse_row(&cells, work)?;
         if rows.last().is_some_and(|earlier| row.at_ms < earlier.at_ms) {
-            return Err(cells.refuse(None, "this row is older than the one above it; sort the file by time"));
+            return Err(
+                cells.build_error(None, "this row is older than the one above it; sort the file by time")
+            );
         }
         rows.push(row);
         if rows.len() > MAX_JOBS {
-            return Err(cells.refuse(None, format!("there are more than {MAX_JOBS} rows")));
+            return Err(cells.build_error(None, format!("there are more than {MAX_JOBS} rows")));
         }
     }
     if rows.is_empty() {
@@ -76,10 +78,10 @@ impl ArrivalColumns {
     fn from_table(table: &CsvTable<'_>, work: &JobDurationModel) -> Result<Self, TableError> {
         let wrong = |why| TableError { line: table.header_line(), column: None, why };
         let per = work.per.iter().map(|(name, us)| {
-            let column = table.column(name).filter(|_| table.is_named());
+            let column = table.column(name).filter(|_| table.has_header());
             column.map(|column| (column, *us)).ok_or_else(|| {
-                wrong(if table.is_named() {
-                    format!("there is no column {name}; the columns are {}", table.names().join(", "))
+                wrong(if table.has_header() {
+                    format!("there is no column {name}; the columns are {}", table.column_names().join(", "))
                 } else {
                     format!("there is no column {name}, because the file has no header row")
                 })
@@ -88,7 +90,7 @@ impl ArrivalColumns {
         let (per, count) = (per.collect::<Result<Vec<_>, _>>()?, table.column(COUNT_COLUMN));
         let others: Vec<usize> = table.value_columns().collect();
         if let (&[other], true, None) = (others.as_slice(), per.is_empty(), count) {
-            let name = &table.names()[other];
+            let name = &table.column_names()[other];
             return Err(wrong(format!(
                 "the column {name} is not used; rename it to `count` if it holds the number of jobs \
                  per row"
@@ -103,7 +105,7 @@ impl ArrivalColumns {
             work_us += u128::from(parse_integer(cells, *column)?) * u128::from(*us);
         }
         let Ok(work_ms) = u64::try_from((work_us / 1000).max(1)) else {
-            return Err(cells.refuse(None, "the job's duration is too large to represent"));
+            return Err(cells.build_error(None, "the job's duration is too large to represent"));
         };
         // A file without a header may omit the count column.
         let count = match self.count {
@@ -125,7 +127,7 @@ fn parse_integer(cells: &Cells<'_>, column: usize) -> Result<u64, TableError> {
     let read = if digits.len() > 18 { None } else { digits.parse().ok() };
     read.ok_or_else(|| {
         let text = cells.cell(column).unwrap_or_default();
-        cells.refuse(Some(column), format!("{text:?} is not a whole number of at most 18 digits"))
+        cells.build_error(Some(column), format!("{text:?} is not a whole number of at most 18 digits"))
     })
 }
 
@@ -161,18 +163,21 @@ mod tests {
         WorkloadJob { at_ms, work_ms }
     }
 
-    fn token_duration_model() -> JobDurationModel {
+    fn per_llm_token_duration_model() -> JobDurationModel {
         JobDurationModel { base_us: 0, per: vec![("In".to_owned(), 500), ("Out".to_owned(), 30_000)] }
     }
 
     #[test]
-    fn dates_and_sizes_are_read_from_named_columns() {
+    fn arrival_times_and_job_sizes_are_parsed_from_named_columns() {
         let text = "TIMESTAMP,In,Out\n2023-11-16 23:59:59.9799600,4808,10\n2023-11-17T00:00:00.08Z,1,0\n";
-        assert_eq!(parse(text.as_bytes(), &token_duration_model()), Ok(vec![job(0, 2704), job(101, 1)]));
+        assert_eq!(
+            parse(text.as_bytes(), &per_llm_token_duration_model()),
+            Ok(vec![job(0, 2704), job(101, 1)])
+        );
     }
 
     #[test]
-    fn counts_are_spread_up_to_the_next_row() {
+    fn the_jobs_of_a_row_arrive_evenly_until_the_time_of_the_next_row() {
         let work = JobDurationModel { base_us: 5_000_000, per: Vec::new() };
         let times = |text: &str| -> Vec<u64> {
             parse(text.as_bytes(), &work).expect("the input is valid").iter().map(|job| job.at_ms).collect()
@@ -217,8 +222,11 @@ mod tests {
             ),
         ];
         for (text, expected) in rows {
-            let work =
-                if text.starts_with('4') { JobDurationModel::default() } else { token_duration_model() };
+            let work = if text.starts_with('4') {
+                JobDurationModel::default()
+            } else {
+                per_llm_token_duration_model()
+            };
             let reported = parse(text.as_bytes(), &work).expect_err(text).to_string();
             assert!(reported.starts_with(expected), "{reported}");
         }

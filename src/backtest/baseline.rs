@@ -145,16 +145,16 @@ impl BaselineScenario {
         let trimmed = [constant, greedy]
             .into_iter()
             .flatten()
-            .map(|(schedule, measured)| self.trim(schedule, measured));
+            .map(|(schedule, measured)| self.remove_unneeded_workers(schedule, measured));
         trimmed.min_by_key(|measured| measured.account.worker_ms)
     }
 
     /// Lowers the cost of a worker schedule by removing one worker at a time, first for long periods and then
     /// for shorter ones. A removal is kept only if the schedule gets cheaper and still meets the service
     /// level.
-    fn trim(&self, mut schedule: Schedule, mut best: BaselineResult) -> BaselineResult {
+    fn remove_unneeded_workers(&self, mut schedule: Schedule, mut best: BaselineResult) -> BaselineResult {
         let steps = schedule.workers.len();
-        let shortest = usize::try_from(SHORTEST_TRIM_MS / schedule.step_ms).unwrap_or(1).max(1);
+        let shortest = usize::try_from(MIN_WORKER_REMOVAL_MS / schedule.step_ms).unwrap_or(1).max(1);
         let mut length = steps.next_power_of_two();
         while length >= shortest {
             for from in (0..steps).step_by(length) {
@@ -185,8 +185,8 @@ impl BaselineScenario {
     /// jobs differently than the schedule assumed. If that violates the service level, retries with a shorter
     /// allowed wait per job. Returns `None` if every attempt fails.
     fn greedy_schedule(&self, workers: u32, thrift: WorkerPreference) -> Option<(Schedule, BaselineResult)> {
-        (1..=FORESIGHT_TRIES).rev().find_map(|tenths| {
-            let bound = self.settings.wait_bound.as_millis() * tenths / FORESIGHT_TRIES;
+        (1..=MAX_GREEDY_ATTEMPTS).rev().find_map(|tenths| {
+            let bound = self.settings.wait_bound.as_millis() * tenths / MAX_GREEDY_ATTEMPTS;
             let settings = QueueSettings { wait_bound: Millis::new(bound), ..self.settings };
             let schedule = Schedule::new(&self.jobs, workers, settings, thrift, self.step);
             self.run_schedule(&schedule).map(|measured| (schedule, measured))
@@ -196,11 +196,11 @@ impl BaselineScenario {
 
 /// The shortest period for which a worker is removed from a schedule to save cost. A shorter period barely
 /// gives a worker time to stop and start again.
-const SHORTEST_TRIM_MS: u64 = 30_000;
+const MIN_WORKER_REMOVAL_MS: u64 = 30_000;
 
 /// The maximum number of attempts to build a greedy worker schedule that meets the service level. Each
 /// attempt allows a shorter wait per job.
-const FORESIGHT_TRIES: u64 = 10;
+const MAX_GREEDY_ATTEMPTS: u64 = 10;
 
 /// The number of initial pool sizes to try when searching for a cheap worker schedule with advance knowledge
 /// of all job arrivals.
@@ -216,9 +216,9 @@ impl ScalingRule for FixedPool {
 
 /// The interval at which the baseline modelled on the Kubernetes horizontal pod autoscaler runs. Its limit on
 /// scaling up applies per interval.
-const SYNC_MS: u64 = 15_000;
+const AUTOSCALER_INTERVAL_MS: u64 = 15_000;
 /// The stabilization window for scaling down: how long the highest recommendation stays in effect.
-const SCALE_DOWN_MS: u64 = 300_000;
+const SCALE_DOWN_STABILIZATION_MS: u64 = 300_000;
 /// The divisor that gives the baseline autoscaler's tolerance. With 10, the autoscaler changes nothing while
 /// the utilisation is within a tenth of the target utilisation.
 const TOLERANCE_DIVISOR: u64 = 10;
@@ -242,7 +242,8 @@ impl TargetTracking {
     /// size.
     #[must_use]
     pub fn new(target_percent: u64, current: u32, bounds: (u32, u32)) -> Self {
-        let (next_ms, previous_totals, recommended) = (SYNC_MS, PoolTotals::default(), VecDeque::new());
+        let (next_ms, previous_totals, recommended) =
+            (AUTOSCALER_INTERVAL_MS, PoolTotals::default(), VecDeque::new());
         Self { target_percent: target_percent.max(1), bounds, current, next_ms, previous_totals, recommended }
     }
 
@@ -277,14 +278,14 @@ impl ScalingRule for TargetTracking {
         if now_ms < self.next_ms {
             return self.current;
         }
-        self.next_ms = now_ms + SYNC_MS;
+        self.next_ms = now_ms + AUTOSCALER_INTERVAL_MS;
         let totals = *queue.totals();
         let (busy, ready) =
             (totals.busy_ms - self.previous_totals.busy_ms, totals.ready_ms - self.previous_totals.ready_ms);
         self.previous_totals = totals;
         let now = self.recommend(busy, ready, queue);
         self.recommended.push_back((now_ms, now));
-        while self.recommended.front().is_some_and(|(at, _)| *at + SCALE_DOWN_MS < now_ms) {
+        while self.recommended.front().is_some_and(|(at, _)| *at + SCALE_DOWN_STABILIZATION_MS < now_ms) {
             self.recommended.pop_front();
         }
         let highest = self.recommended.iter().map(|(_, workers)| *workers).max().unwrap_or(now);

@@ -12,7 +12,7 @@ use quorate_types::{
 };
 
 /// The root's expiry time, which is later than the end of any backtest.
-const NOT_AFTER: UnixMillis = UnixMillis::new(u64::MAX);
+const ROOT_EXPIRY: UnixMillis = UnixMillis::new(u64::MAX);
 
 /// The secret keys of a backtest's replicas and owner.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl BacktestKeys {
             operators: Vec::new(),
             owner_threshold: 1,
             genesis: genesis.digest(),
-            not_after: NOT_AFTER,
+            not_after: ROOT_EXPIRY,
             prev: Digest::ZERO,
             rules: None,
             protocol: Protocol::default(),

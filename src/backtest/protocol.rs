@@ -192,9 +192,11 @@ impl PlantAnswer {
             return Err(("field v".to_owned(), why));
         }
         if self.now_ms != span.now {
-            let why =
-                format!("{} is not the order's time, {}; the plant must answer each order (input line) exactly \
-                     once, with the same now_ms", self.now_ms, span.now);
+            let why = format!(
+                "{} is not the order's time, {}; the plant must answer each order (input line) exactly \
+                     once, with the same now_ms",
+                self.now_ms, span.now
+            );
             return Err(("field now_ms".to_owned(), why));
         }
         for (place, sample) in self.samples.iter().enumerate() {
@@ -221,8 +223,8 @@ impl PlantAnswer {
                 }
             };
             let start = UnixNanos::from_millis(begin);
-            let time = UnixNanos::from_millis(sample.time(self.now_ms));
-            batch.push(&sample.series(), MonitorSample { kind, start, time, measure });
+            let time = UnixNanos::from_millis(sample.measured_at(self.now_ms));
+            batch.push(&sample.series_key(), MonitorSample { kind, start, time, measure });
         }
         batch
     }
@@ -270,7 +272,7 @@ impl PlantSample {
             let why = format!("a name must have 1 to {MAX_NAME_BYTES} bytes, not {}", name.len());
             return Err(("attributes", why));
         }
-        let at = self.time(span.now);
+        let at = self.measured_at(span.now);
         if at < span.from || at >= span.now {
             let why = format!(
                 "the time {at} is outside this step, which runs from {} to just before {}",
@@ -281,11 +283,11 @@ impl PlantSample {
         Ok(())
     }
 
-    fn time(&self, now: UnixMillis) -> UnixMillis {
+    fn measured_at(&self, now: UnixMillis) -> UnixMillis {
         self.at_ms.unwrap_or_else(|| now.minus(Millis::new(1)))
     }
 
-    fn series(&self) -> SeriesKey {
+    fn series_key(&self) -> SeriesKey {
         let attributes: Attributes = self
             .attributes
             .iter()
@@ -321,19 +323,20 @@ mod tests {
     use super::{PlantAnswer, StepRange};
     use quorate_types::UnixMillis;
 
-    const SPAN: StepRange = StepRange { from: UnixMillis::new(1000), now: UnixMillis::new(2000) };
+    const STEP_RANGE: StepRange = StepRange { from: UnixMillis::new(1000), now: UnixMillis::new(2000) };
 
-    fn sample(fields: &str) -> String {
+    fn response_line_with_sample(fields: &str) -> String {
         format!(r#"{{"v":1,"now_ms":2000,"samples":[{{{fields}}}]}}"#)
     }
 
     const VALID_SAMPLE_FIELDS: &str = r#""source":"queue","name":"queue.depth","kind":"gauge","value":3"#;
 
     #[test]
-    fn a_valid_answer_is_parsed_and_converted_to_points() {
-        let line =
-            sample(&format!(r#"{VALID_SAMPLE_FIELDS},"attributes":{{"pool":"a","n":1}},"at_ms":1500"#));
-        let answer = PlantAnswer::read(1, line.as_bytes(), SPAN).expect("the answer is valid");
+    fn a_valid_simulator_response_is_parsed_and_converted_to_data_points() {
+        let line = response_line_with_sample(&format!(
+            r#"{VALID_SAMPLE_FIELDS},"attributes":{{"pool":"a","n":1}},"at_ms":1500"#
+        ));
+        let answer = PlantAnswer::read(1, line.as_bytes(), STEP_RANGE).expect("the answer is valid");
         assert!(!answer.done);
         let batch = answer.to_batch(UnixMillis::new(1000));
         let point = batch.points().next().expect("the batch has a point");
@@ -354,7 +357,7 @@ mod tests {
                      object per line",
             ),
             (
-                sample(&VALID_SAMPLE_FIELDS.replace('3', "NaN")),
+                response_line_with_sample(&VALID_SAMPLE_FIELDS.replace('3', "NaN")),
                 "line 7 of the plant program's output, column 95: expected value at \"NaN}]}\"",
             ),
             (
@@ -371,32 +374,34 @@ mod tests {
                 "line 7 of the plant program's output, field now_ms: 2001 is not the order's time, 2000",
             ),
             (
-                sample(&VALID_SAMPLE_FIELDS.replace("gauge", "level")),
+                response_line_with_sample(&VALID_SAMPLE_FIELDS.replace("gauge", "level")),
                 "line 7 of the plant program's output, column 85: unknown variant `level`, expected \
                      `gauge` or `counter`",
             ),
             (
-                sample(&VALID_SAMPLE_FIELDS.replace("queue.depth", "")),
+                response_line_with_sample(&VALID_SAMPLE_FIELDS.replace("queue.depth", "")),
                 "line 7 of the plant program's output, field samples[0].name: a name must have 1 to \
                      255 bytes, not 0",
             ),
             (
-                sample(&VALID_SAMPLE_FIELDS.replace("gauge", "counter").replace('3', "-3")),
+                response_line_with_sample(
+                    &VALID_SAMPLE_FIELDS.replace("gauge", "counter").replace('3', "-3"),
+                ),
                 "line 7 of the plant program's output, field samples[0].value: a counter must not be \
                      negative, but the value is -3",
             ),
             (
-                sample(&format!(r#"{VALID_SAMPLE_FIELDS},"at_ms":2000"#)),
+                response_line_with_sample(&format!(r#"{VALID_SAMPLE_FIELDS},"at_ms":2000"#)),
                 "line 7 of the plant program's output, field samples[0].at_ms: the time 2000 is \
                      outside this step, which runs from 1000 to just before 2000",
             ),
             (
-                sample(&VALID_SAMPLE_FIELDS.replace('3', "1e300")),
+                response_line_with_sample(&VALID_SAMPLE_FIELDS.replace('3', "1e300")),
                 "line 7 of the plant program's output, field samples[0].value: ",
             ),
         ];
         for (line, expected) in rows {
-            let error = PlantAnswer::read(7, line.as_bytes(), SPAN).expect_err(&line).to_string();
+            let error = PlantAnswer::read(7, line.as_bytes(), STEP_RANGE).expect_err(&line).to_string();
             assert!(error.starts_with(expected), "{line}\n  actual   {error}\n  expected {expected}");
         }
     }

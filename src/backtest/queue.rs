@@ -24,7 +24,7 @@ use crate::{
     protocol::{
         CostAndViolations, PlantAnswer, PlantOrder, PlantSample, PlantSampleKind, StepRange, VERSION,
     },
-    run::{BacktestPlant, PlantFailure, ordered_slots},
+    run::{BacktestPlant, PlantFailure, desired_slot_count},
 };
 use quorate_types::{Millis, SourceId, TargetId, UnixMillis};
 
@@ -125,7 +125,7 @@ impl QueuePlant {
     /// Advances the simulation to `until` milliseconds after its start.
     pub fn advance(&mut self, until: u64) {
         self.process_due_events();
-        while let Some(next) = self.next_change().filter(|next| *next <= until) {
+        while let Some(next) = self.next_event_time().filter(|next| *next <= until) {
             self.advance_clock(next);
             self.process_due_events();
         }
@@ -220,9 +220,9 @@ impl QueuePlant {
     }
 
     /// Returns the time of the next job arrival or worker state change.
-    fn next_change(&self) -> Option<u64> {
+    fn next_event_time(&self) -> Option<u64> {
         let arrival = self.next_job().map(|job| job.at_ms);
-        self.workers.iter().filter_map(PoolWorker::changes_at).chain(arrival).min()
+        self.workers.iter().filter_map(PoolWorker::next_state_change_time).chain(arrival).min()
     }
 
     fn next_job(&self) -> Option<&WorkloadJob> {
@@ -251,7 +251,7 @@ impl QueuePlant {
         let (now, totals) = (self.now, &mut self.totals);
         self.workers.retain_mut(|worker| {
             let Some((_, work_ms)) = worker.current_job().filter(|(until, _)| *until <= now) else {
-                if worker.changes_at().is_some_and(|at| at <= now) {
+                if worker.next_state_change_time().is_some_and(|at| at <= now) {
                     *worker = PoolWorker::Idle;
                 }
                 return true;
@@ -273,7 +273,7 @@ impl QueuePlant {
         }
     }
 
-    fn samples(&self) -> Vec<PlantSample> {
+    fn metric_samples(&self) -> Vec<PlantSample> {
         let source = SourceId::new(SOURCE).expect("a valid name");
         let of = |(name, kind, value): (&str, PlantSampleKind, f64)| PlantSample {
             source: source.clone(),
@@ -287,12 +287,12 @@ impl QueuePlant {
         [
             ("queue.arrivals", counter, count_to_f64(self.totals.arrived)),
             ("queue.completions", counter, count_to_f64(self.totals.completed)),
-            ("queue.work_seconds", counter, seconds(self.totals.completed_work_ms)),
-            ("queue.busy_seconds", counter, seconds(self.totals.busy_ms)),
+            ("queue.work_seconds", counter, millis_to_seconds(self.totals.completed_work_ms)),
+            ("queue.busy_seconds", counter, millis_to_seconds(self.totals.busy_ms)),
             ("queue.depth", gauge, count_to_f64(self.depth())),
             ("queue.running", gauge, count_to_f64(self.running_jobs())),
             ("queue.workers", gauge, count_to_f64(self.ready_workers())),
-            ("queue.oldest_wait_seconds", gauge, seconds(self.oldest_wait_ms())),
+            ("queue.oldest_wait_seconds", gauge, millis_to_seconds(self.oldest_wait_ms())),
         ]
         .into_iter()
         .map(of)
@@ -308,7 +308,7 @@ const fn count_to_f64(number: u64) -> f64 {
     number as f64
 }
 
-fn seconds(millis: u64) -> f64 {
+fn millis_to_seconds(millis: u64) -> f64 {
     count_to_f64(millis) / 1000.0
 }
 
@@ -329,7 +329,7 @@ impl PoolWorker {
         }
     }
 
-    const fn changes_at(&self) -> Option<u64> {
+    const fn next_state_change_time(&self) -> Option<u64> {
         match self {
             Self::Starting { ready_at } => Some(*ready_at),
             Self::Busy { until, .. } | Self::Draining { until, .. } => Some(*until),
@@ -340,9 +340,11 @@ impl PoolWorker {
 
 impl BacktestPlant for QueuePlant {
     fn step(&mut self, order: &PlantOrder, span: StepRange) -> Result<PlantAnswer, PlantFailure> {
-        let Some(wanted) = ordered_slots(order, &self.target) else {
+        let Some(wanted) = desired_slot_count(order, &self.target) else {
             let target = &self.target;
-            return Err(PlantFailure(format!("the input to this simulation step has no slot count for the queue's target {target}")));
+            return Err(PlantFailure(format!(
+                "the input to this simulation step has no slot count for the queue's target {target}"
+            )));
         };
         let begin = *self.started_at.get_or_insert(span.from);
         self.advance(span.now.since(begin).as_millis());
@@ -351,7 +353,7 @@ impl BacktestPlant for QueuePlant {
         let answer = PlantAnswer {
             v: VERSION,
             now_ms: span.now,
-            samples: if is_due { self.samples() } else { Vec::new() },
+            samples: if is_due { self.metric_samples() } else { Vec::new() },
             done: self.is_done(),
             account: Some(self.cost_and_violations()),
         };

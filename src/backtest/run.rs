@@ -285,7 +285,7 @@ impl BacktestCluster {
 /// Returns the slot count that `order` sets for the pool `target`. Returns `None` if `order` lacks that
 /// target or sets another kind of state for it.
 #[must_use]
-pub(crate) fn ordered_slots(order: &PlantOrder, target: &TargetId) -> Option<u32> {
+pub(crate) fn desired_slot_count(order: &PlantOrder, target: &TargetId) -> Option<u32> {
     use quorate_documents::plan::DesiredState;
     let desired = order.desired.iter().find(|desired| desired.target == *target)?;
     if let DesiredState::Slots { slots } = desired.state { Some(slots) } else { None }

@@ -95,7 +95,7 @@ fn jobs() -> Arc<[WorkloadJob]> {
     (0..300).map(|second| WorkloadJob { at_ms: second * 1000, work_ms: 4000 }).collect()
 }
 
-const QUEUE: QueueSettings =
+const QUEUE_SETTINGS: QueueSettings =
     QueueSettings { start_up: Millis::from_secs(30), wait_bound: Millis::from_secs(60) };
 
 const SETTINGS: BacktestSettings =
@@ -116,8 +116,8 @@ fn run_to_end(
 }
 
 #[test]
-fn plans_take_effect_with_the_delays_of_production() {
-    let (finished, plans) = run_to_end(SETTINGS, &mut QueuePlant::new(QUEUE, target(), jobs(), 1));
+fn plans_take_effect_with_the_same_delays_as_in_production() {
+    let (finished, plans) = run_to_end(SETTINGS, &mut QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 1));
     assert_eq!(finished.ended, BacktestEndReason::Done);
     // Eleven jobs are waiting after about 15 s. That window closes at 20 s and is reported at 22 s. Its plan
     // is certified and ordered within the next second.
@@ -135,18 +135,18 @@ fn plans_take_effect_with_the_delays_of_production() {
 
 #[test]
 fn equal_inputs_give_equal_results_and_different_inputs_give_different_digests() {
-    let (one, _) = run_to_end(SETTINGS, &mut QueuePlant::new(QUEUE, target(), jobs(), 1));
-    let (other, _) = run_to_end(SETTINGS, &mut QueuePlant::new(QUEUE, target(), jobs(), 1));
+    let (one, _) = run_to_end(SETTINGS, &mut QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 1));
+    let (other, _) = run_to_end(SETTINGS, &mut QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 1));
     assert_eq!(one, other);
-    let (changed, _) = run_to_end(SETTINGS, &mut QueuePlant::new(QUEUE, target(), jobs(), 2));
+    let (changed, _) = run_to_end(SETTINGS, &mut QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 2));
     assert_ne!(one.digest, changed.digest);
 }
 
 #[test]
 fn four_replicas_log_the_same_plans_as_one_but_slightly_later() {
-    let (_, of_one) = run_to_end(SETTINGS, &mut QueuePlant::new(QUEUE, target(), jobs(), 1));
+    let (_, of_one) = run_to_end(SETTINGS, &mut QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 1));
     let settings = BacktestSettings { replicas: 4, ..SETTINGS };
-    let (_, of_four) = run_to_end(settings, &mut QueuePlant::new(QUEUE, target(), jobs(), 1));
+    let (_, of_four) = run_to_end(settings, &mut QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 1));
     let states = |plans: &[(Millis, DesiredState)]| plans.iter().map(|(_, state)| *state).collect::<Vec<_>>();
     assert_eq!(states(&of_one), states(&of_four));
     assert!(of_one.iter().zip(&of_four).all(|((one, _), (four, _))| four > one));
@@ -163,9 +163,9 @@ impl BacktestPlant for FailingPlant {
 }
 
 #[test]
-fn a_plant_failure_ends_the_backtest_and_keeps_the_last_answer() {
+fn a_simulator_failure_ends_the_backtest_and_its_last_response_is_kept() {
     let (finished, _) =
-        run_to_end(SETTINGS, &mut FailingPlant(QueuePlant::new(QUEUE, target(), jobs(), 1), 40));
+        run_to_end(SETTINGS, &mut FailingPlant(QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 1), 40));
     assert_eq!(finished.ended, BacktestEndReason::Failed(PlantFailure("it is gone".to_owned())));
     assert_eq!(finished.after, Millis::from_secs(40));
     let last = finished.last.expect("the plant answered before it failed");
@@ -174,15 +174,16 @@ fn a_plant_failure_ends_the_backtest_and_keeps_the_last_answer() {
 }
 
 #[test]
-fn a_step_that_does_not_divide_the_window_is_refused() {
+fn a_simulation_step_that_does_not_divide_the_window_length_is_rejected() {
     let settings = BacktestSettings { step: Millis::from_secs(3), ..SETTINGS };
-    let refused = run(&genesis(), settings, &mut QueuePlant::new(QUEUE, target(), jobs(), 1), &mut |_| {});
+    let refused =
+        run(&genesis(), settings, &mut QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 1), &mut |_| {});
     assert!(matches!(refused, Err(SettingsError::Step { .. })));
 }
 
 fn scenario() -> BaselineScenario {
     BaselineScenario {
-        settings: QUEUE,
+        settings: QUEUE_SETTINGS,
         target: target(),
         jobs: jobs(),
         step: Millis::from_secs(1),
@@ -201,7 +202,7 @@ fn the_smallest_static_pool_has_no_violations_and_a_smaller_one_has_some() {
 }
 
 #[test]
-fn foresight_has_no_violations_and_costs_no_more_than_the_smallest_static_pool() {
+fn a_schedule_built_from_known_arrivals_meets_the_slo_and_costs_no_more_than_a_fixed_pool() {
     let world = scenario();
     let (workers, smallest) = world.find_smallest_fixed_pool(100).expect("100 workers are enough");
     let foresight = world.measure_foresight(workers).expect("there is a schedule");
@@ -211,7 +212,7 @@ fn foresight_has_no_violations_and_costs_no_more_than_the_smallest_static_pool()
 }
 
 #[test]
-fn target_tracking_doubles_at_once_and_waits_before_it_shrinks() {
+fn the_baseline_autoscaler_doubles_the_pool_at_once_but_delays_scaling_down() {
     // The single worker is always busy. 100% utilisation against a target of 50% recommends two workers,
     // which is within the limit of four more per step.
     let world = scenario();
@@ -220,7 +221,7 @@ fn target_tracking_doubles_at_once_and_waits_before_it_shrinks() {
     assert!(measured.is_done && measured.totals.completed == 300);
     let mut seen = Vec::new();
     let mut rule = TargetTracking::new(50, 1, (1, 100));
-    let mut queue = QueuePlant::new(QUEUE, target(), jobs(), 1);
+    let mut queue = QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 1);
     for moment in (1000..=900_000).step_by(1000) {
         queue.advance(moment);
         let workers = super::baseline::ScalingRule::workers(&mut rule, moment, &queue);

@@ -38,7 +38,7 @@ pub fn measure() -> BreakerBenchResults {
     let clock = Stopwatch::start();
     for _ in 0..ATTEMPTS {
         if let Some(attempt) = breaker.try_start() {
-            attempt.succeeded();
+            attempt.record_success();
         }
     }
     BreakerBenchResults {

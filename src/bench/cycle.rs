@@ -50,7 +50,7 @@ verify_within = "5m"
 
 /// How long before the end of a window the benchmark sends that window's last sample. The margin is long
 /// enough for the sample to arrive in time, and too short to affect the measured latency.
-const BEFORE_CLOSE: Millis = Millis::new(20);
+const LAST_SAMPLE_MARGIN: Millis = Millis::new(20);
 
 /// The number of initial windows that are not measured, while a new cluster or one that just lost a replica
 /// settles.
@@ -188,7 +188,7 @@ async fn measure(
     let mut window = first;
     let last = first.index() + WARM_UP_WINDOWS + setting.cycles;
     while window.index() < last {
-        let due = window.close(parameters.window).minus(BEFORE_CLOSE);
+        let due = window.close(parameters.window).minus(LAST_SAMPLE_MARGIN);
         let wait = Duration::from_millis(due.since(clock::wall_clock()).as_millis());
         record_events_until(cluster, &mut seen, Instant::now() + wait).await;
         if window.index() >= first.index() + WARM_UP_WINDOWS {

@@ -14,8 +14,8 @@ use quorate_analyze::series::{
 };
 use quorate_runtime::clock::Stopwatch;
 
-const SERIES: u64 = 100;
-const SAMPLES: u64 = 10_000;
+const SERIES_COUNT: u64 = 100;
+const SAMPLES_PER_SERIES: u64 = 10_000;
 
 /// The results for one kind of anomaly-free series.
 #[derive(Debug, Serialize)]
@@ -52,9 +52,9 @@ impl fmt::Display for DetectorBenchResults {
 /// Runs the detector on series of this kind, generated with consecutive seeds from 0.
 #[must_use]
 pub fn measure(kind: CleanSeries) -> DetectorBenchResults {
-    let length = usize::try_from(SAMPLES).expect("it is small");
+    let length = usize::try_from(SAMPLES_PER_SERIES).expect("it is small");
     let (mut elapsed_ms, mut largest, mut alarms) = (0, 0, 0);
-    for seed in 0..SERIES {
+    for seed in 0..SERIES_COUNT {
         let samples: Vec<SeriesSample> = CleanSamples::new(kind, seed).take(length).collect();
         let mut detector = Incidents::default();
         let clock = Stopwatch::start();
@@ -64,9 +64,9 @@ pub fn measure(kind: CleanSeries) -> DetectorBenchResults {
     }
     DetectorBenchResults {
         kind,
-        series: SERIES,
-        samples_each: SAMPLES,
-        nanoseconds_a_sample: elapsed_ms * 1_000_000 / (SERIES * SAMPLES),
+        series: SERIES_COUNT,
+        samples_each: SAMPLES_PER_SERIES,
+        nanoseconds_a_sample: elapsed_ms * 1_000_000 / (SERIES_COUNT * SAMPLES_PER_SERIES),
         largest_state_bytes: largest,
         alarms,
     }

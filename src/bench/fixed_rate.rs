@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use crate::{
     Quantiles,
-    ingest::{EndpointProcess, IngestBenchError, PROTOBUF, RESPONSE_LIMITS, RequestBodies},
+    ingest::{EndpointProcess, IngestBenchError, PROTOBUF_CONTENT_TYPE, RESPONSE_LIMITS, RequestBodies},
     quantiles::Durations,
 };
 use quorate_runtime::{clock, http::client::HttpClient};
@@ -102,9 +102,9 @@ pub async fn measure_fixed_rate(
         .collect();
     let mut sent = RequestLatencies::default();
     for client in clients {
-        let one = client
-            .await
-            .map_err(|_| EndpointProcess::error("was not measured because a client task failed"))??;
+        let one = client.await.map_err(|_| {
+            EndpointProcess::endpoint_process_error("was not measured because a client task failed")
+        })??;
         sent.accepted.extend(one.accepted);
         sent.rejected.extend(one.rejected);
         sent.failed += one.failed;
@@ -138,7 +138,7 @@ struct RequestSchedule {
 impl RequestSchedule {
     /// Reserves the next request for the caller to send, and returns the request's number and scheduled time.
     /// Returns `None` once all requests are reserved.
-    fn claim_next(&self) -> Option<(u64, Instant)> {
+    fn reserve_next_request(&self) -> Option<(u64, Instant)> {
         let number = self.next.fetch_add(1, Relaxed);
         let after = self.interval.saturating_mul(u32::try_from(number).unwrap_or(u32::MAX));
         (number < self.requests).then(|| (number, self.started_at + after))
@@ -159,12 +159,16 @@ async fn post_when_due(
 ) -> Result<RequestLatencies, IngestBenchError> {
     // A separate client has its own connection.
     let (client, mut sent) = (HttpClient::new(), RequestLatencies::default());
-    while let Some((number, due)) = plan.claim_next() {
+    while let Some((number, due)) = plan.reserve_next_request() {
         tokio::time::sleep_until(due).await;
         let request = usize::try_from(number).unwrap_or_default();
         let body = bodies.body_at(request, clock::wall_clock()).to_vec();
         let began = Instant::now();
-        match client.post(&url, PROTOBUF, body, RESPONSE_LIMITS).await.map(|answer| answer.status) {
+        match client
+            .post(&url, PROTOBUF_CONTENT_TYPE, body, RESPONSE_LIMITS)
+            .await
+            .map(|answer| answer.status)
+        {
             Ok(StatusCode::OK) => sent.accepted.add(began.elapsed()),
             Ok(StatusCode::TOO_MANY_REQUESTS) => sent.rejected.add(began.elapsed()),
             Ok(status) => {

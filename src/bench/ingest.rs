@@ -41,11 +41,11 @@ use quorate_types::{Millis, UnixMillis, WindowIndex};
 pub const POINTS_PER_REQUEST: usize = METRICS * POINTS_PER_METRIC;
 
 /// The number of distinct series, which is the maximum for one source.
-pub const SERIES: usize = POINTS_PER_REQUEST * REQUESTS;
+pub const SERIES: usize = POINTS_PER_REQUEST * REQUEST_COUNT;
 
 const METRICS: usize = 20;
 const POINTS_PER_METRIC: usize = 100;
-const REQUESTS: usize = 5;
+const REQUEST_COUNT: usize = 5;
 
 /// The default window length.
 pub(crate) const WINDOW: Millis = Millis::from_secs(10);
@@ -60,7 +60,7 @@ pub(crate) const TIME_PLACEHOLDER: u64 = 0x0123_4567_89ab_cdef;
 /// started.
 const STREAM_START_NANOS: u64 = 1_000_000_000_000_000_000;
 
-pub(crate) const PROTOBUF: &str = "application/x-protobuf";
+pub(crate) const PROTOBUF_CONTENT_TYPE: &str = "application/x-protobuf";
 
 pub(crate) const RESPONSE_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(10), body_bytes: 64 * 1024 };
@@ -157,7 +157,9 @@ pub(crate) struct RequestBodies(Vec<(Vec<u8>, Vec<usize>)>);
 impl RequestBodies {
     /// Builds OTLP requests that each have [`METRICS`] metrics with `points_per_metric` points.
     pub(crate) fn new(points_per_metric: usize) -> Self {
-        Self::from_requests((0..REQUESTS).map(|request| build_metrics_request(request, points_per_metric)))
+        Self::from_requests(
+            (0..REQUEST_COUNT).map(|request| build_metrics_request(request, points_per_metric)),
+        )
     }
 
     /// Builds `requests` requests that each have [`POINTS_PER_REQUEST`] distinct series.
@@ -274,9 +276,9 @@ pub fn measure_decoding(measure: Duration) -> Result<DecodeBenchResults, IngestB
     let (began, before) = (Instant::now(), ProcessUsage::for_process(process)?);
     let mut points = 0;
     while began.elapsed() < measure {
-        for request in 0..REQUESTS {
+        for request in 0..REQUEST_COUNT {
             let body = bodies.body_at(request, time);
-            let batch = otlp::decode(body, Some(PROTOBUF), None)
+            let batch = otlp::decode(body, Some(PROTOBUF_CONTENT_TYPE), None)
                 .map_err(|error| IngestBenchError::NotCounted(error.to_string()))?;
             let ingested = monitor.ingest(&batch, time);
             if ingested.accepted != POINTS_PER_REQUEST as u64 {
@@ -293,13 +295,13 @@ pub fn measure_decoding(measure: Duration) -> Result<DecodeBenchResults, IngestB
     let processor = ProcessUsage::for_process(process)?.processor.saturating_sub(before.processor);
     Ok(DecodeBenchResults {
         what: "decode_and_count",
-        points_per_second: per_second(points, began.elapsed()),
+        points_per_second: points_per_second(points, began.elapsed()),
         processor_seconds_per_million: cpu_seconds_per_million_points(processor, points),
     })
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a bench's points are far below 2^52")]
-fn per_second(points: usize, elapsed: Duration) -> f64 {
+fn points_per_second(points: usize, elapsed: Duration) -> f64 {
     points as f64 / elapsed.as_secs_f64()
 }
 
@@ -372,13 +374,13 @@ impl EndpointProcess {
             .kill_on_drop(true)
             .spawn()?;
         let (Some(id), Some(output)) = (child.id(), child.stdout.take()) else {
-            return Err(Self::error("cannot be started"));
+            return Err(Self::endpoint_process_error("cannot be started"));
         };
         let line = BufReader::new(output)
             .lines()
             .next_line()
             .await?
-            .ok_or_else(|| Self::error("exited unexpectedly"))?;
+            .ok_or_else(|| Self::endpoint_process_error("exited unexpectedly"))?;
         let EndpointAddress { url } = serde_json::from_str(&line).map_err(io::Error::from)?;
         Ok(Self { child, id, url })
     }
@@ -393,7 +395,7 @@ impl EndpointProcess {
         Ok(())
     }
 
-    pub(crate) fn error(what: &str) -> IngestBenchError {
+    pub(crate) fn endpoint_process_error(what: &str) -> IngestBenchError {
         IngestBenchError::Door { what: what.to_owned() }
     }
 }
@@ -409,7 +411,7 @@ pub async fn measure_endpoint(
     let endpoint = EndpointProcess::start().await?;
     // Register all series before the measurement starts.
     let mut bodies = RequestBodies::new(POINTS_PER_METRIC);
-    for request in 0..REQUESTS {
+    for request in 0..REQUEST_COUNT {
         post(&HttpClient::new(), &endpoint.url, bodies.body_at(request, clock::wall_clock())).await?;
     }
     let (began, before) = (Instant::now(), endpoint.usage()?);
@@ -418,9 +420,9 @@ pub async fn measure_endpoint(
         .collect();
     let mut durations = Durations::default();
     for client in clients {
-        let one = client
-            .await
-            .map_err(|_| EndpointProcess::error("was not measured because a client task failed"))?;
+        let one = client.await.map_err(|_| {
+            EndpointProcess::endpoint_process_error("was not measured because a client task failed")
+        })?;
         durations.extend(one?);
     }
     let (elapsed, after) = (began.elapsed(), endpoint.usage()?);
@@ -430,7 +432,7 @@ pub async fn measure_endpoint(
     Ok(EndpointBenchResults {
         what: "door",
         connections,
-        points_per_second: per_second(points, elapsed),
+        points_per_second: points_per_second(points, elapsed),
         processor_seconds_per_million: cpu_seconds_per_million_points(
             after.processor.saturating_sub(before.processor),
             points,
@@ -444,7 +446,7 @@ pub async fn measure_endpoint(
 pub(crate) async fn post_every_window(url: &str) -> Result<std::convert::Infallible, IngestBenchError> {
     let (client, mut bodies) = (HttpClient::new(), RequestBodies::new(POINTS_PER_METRIC));
     loop {
-        for request in 0..REQUESTS {
+        for request in 0..REQUEST_COUNT {
             post(&client, url, bodies.body_at(request, clock::wall_clock())).await?;
         }
         tokio::time::sleep(Duration::from_millis(WINDOW.as_millis())).await;
@@ -473,7 +475,7 @@ async fn post_for_duration(
 }
 
 pub(crate) async fn post(client: &HttpClient, url: &str, body: &[u8]) -> Result<(), IngestBenchError> {
-    let answer = client.post(url, PROTOBUF, body.to_vec(), RESPONSE_LIMITS).await?;
+    let answer = client.post(url, PROTOBUF_CONTENT_TYPE, body.to_vec(), RESPONSE_LIMITS).await?;
     let response = ExportMetricsServiceResponse::decode(answer.body);
     let refused =
         response.map(|response| response.partial_success.map_or(0, |part| part.rejected_data_points));
@@ -488,7 +490,9 @@ pub(crate) async fn post(client: &HttpClient, url: &str, body: &[u8]) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use super::{POINTS_PER_METRIC, POINTS_PER_REQUEST, REQUESTS, RequestBodies, SERIES, new_monitor, otlp};
+    use super::{
+        POINTS_PER_METRIC, POINTS_PER_REQUEST, REQUEST_COUNT, RequestBodies, SERIES, new_monitor, otlp,
+    };
     use quorate_types::{Millis, UnixMillis};
 
     #[test]
@@ -497,9 +501,10 @@ mod tests {
         let (mut bodies, mut monitor) = (RequestBodies::new(POINTS_PER_METRIC), new_monitor(start));
         for second in 0..2 {
             let time = start.plus(Millis::from_secs(second));
-            for request in 0..REQUESTS {
-                let batch = otlp::decode(bodies.body_at(request, time), Some(super::PROTOBUF), None)
-                    .expect("it is a request");
+            for request in 0..REQUEST_COUNT {
+                let batch =
+                    otlp::decode(bodies.body_at(request, time), Some(super::PROTOBUF_CONTENT_TYPE), None)
+                        .expect("it is a request");
                 assert_eq!(monitor.ingest(&batch, time).accepted, POINTS_PER_REQUEST as u64);
             }
         }

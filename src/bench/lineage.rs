@@ -25,7 +25,7 @@ const DATABASES: usize = 200;
 
 /// The prefix that all run IDs in the recorded OpenLineage events share.
 const RUN_PREFIX: &str = "01a2940";
-const TIME: &str = "@time";
+const EVENT_TIME_PLACEHOLDER: &str = "@time";
 
 /// The results of the lineage benchmark.
 #[derive(Clone, Debug, Serialize)]
@@ -53,7 +53,7 @@ impl fmt::Display for LineageBenchResults {
 fn load_event_templates() -> io::Result<Vec<String>> {
     let template = |line| {
         let mut event = serde_json::from_str::<Value>(line)?["event"].take();
-        event["eventTime"] = TIME.into();
+        event["eventTime"] = EVENT_TIME_PLACEHOLDER.into();
         Ok(event.to_string())
     };
     io::read_to_string(GzDecoder::new(RECORDING))?.lines().map(template).collect()
@@ -77,7 +77,7 @@ pub async fn measure(measure: Duration, rate: u32) -> Result<LineageBenchResults
         let now = jiff::Timestamp::from_millisecond(wall_clock().as_millis().cast_signed())
             .map_err(io::Error::other)?;
         let body = template
-            .replace(TIME, &now.to_string())
+            .replace(EVENT_TIME_PLACEHOLDER, &now.to_string())
             .replace(RUN_PREFIX, &format!("{round:07x}"))
             .replace("warehouse.", &format!("warehouse{}.", round % DATABASES));
         let answer = client.post(&url, "application/json", body, RESPONSE_LIMITS).await?;

@@ -46,8 +46,8 @@ impl ProcessUsage {
     /// # Errors
     /// Returns [`UsageError`] if the process has exited.
     pub fn for_process(process: u32) -> Result<Self, UsageError> {
-        let stat = read(format!("/proc/{process}/stat"))?;
-        let status = read(format!("/proc/{process}/status"))?;
+        let stat = read_proc_file(format!("/proc/{process}/stat"))?;
+        let status = read_proc_file(format!("/proc/{process}/status"))?;
         Self::parse(&stat.1, &status.1).map_err(|(is_stat, field)| UsageError::Form {
             path: if is_stat { stat.0 } else { status.0 },
             field,
@@ -73,7 +73,7 @@ impl ProcessUsage {
     }
 }
 
-fn read(path: String) -> Result<(String, String), UsageError> {
+fn read_proc_file(path: String) -> Result<(String, String), UsageError> {
     match fs::read_to_string(&path) {
         Ok(text) => Ok((path, text)),
         Err(error) => Err(UsageError::Unreadable { path, error }),
@@ -94,7 +94,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn a_name_with_parentheses_and_spaces_does_not_shift_the_fields() {
+    fn proc_stat_is_parsed_correctly_if_the_process_name_has_parentheses_and_spaces() {
         let stat = "7 (a) b (c) S 1 7 7 0 -1 4194560 100 0 0 0 150 50 0 0 20 0 3 0 100 1 1";
         let status = "Name:\ta\nVmHWM:\t    2048 kB\nVmRSS:\t    1024 kB\n";
         let expected =

@@ -117,7 +117,9 @@ fn template_warnings(template: &Template, genesis: &Genesis) -> Vec<String> {
                     format_truncated_names(all)
                 )
             }
-            (_, targets) => format!("`except` excludes all {targets} targets that the `for_each` pattern matches"),
+            (_, targets) => {
+                format!("`except` excludes all {targets} targets that the `for_each` pattern matches")
+            }
         };
         doubts.push(format!("policy {name} has no instances and does nothing: {why}"));
     }

@@ -90,7 +90,7 @@ fn read_key_bytes(file: File, path: &Path) -> Result<Digest, KeyFileError> {
 /// # Errors
 /// Returns [`KeyFileError::Io`] if the file already exists or cannot be written.
 pub fn write_secret_key(path: &Path, key: &SecretKey) -> Result<(), KeyFileError> {
-    write_line(path, ReadPermission::Owner, Digest::from_bytes(key.to_seed()))
+    create_key_file(path, ReadPermission::Owner, Digest::from_bytes(key.to_seed()))
 }
 
 /// Atomically writes a public key to a new, world-readable file.
@@ -98,10 +98,10 @@ pub fn write_secret_key(path: &Path, key: &SecretKey) -> Result<(), KeyFileError
 /// # Errors
 /// Returns [`KeyFileError::Io`] if the file already exists or cannot be written.
 pub fn write_public_key(path: &Path, key: &PublicKey) -> Result<(), KeyFileError> {
-    write_line(path, ReadPermission::All, Digest::from_bytes(key.to_bytes()))
+    create_key_file(path, ReadPermission::All, Digest::from_bytes(key.to_bytes()))
 }
 
-fn write_line(path: &Path, readers: ReadPermission, line: Digest) -> Result<(), KeyFileError> {
+fn create_key_file(path: &Path, readers: ReadPermission, line: Digest) -> Result<(), KeyFileError> {
     create_file(path, format!("{line}\n").as_bytes(), readers)
         .map_err(|source| KeyFileError::Io { path: path.to_owned(), source })
 }
@@ -114,7 +114,7 @@ mod tests {
     use std::{fs, os::unix::fs::PermissionsExt as _};
 
     #[test]
-    fn a_key_reads_back_and_is_never_overwritten() {
+    fn a_key_round_trips_through_its_file_and_is_never_overwritten() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = directory.path().join("key");
         let key = SecretKey::from_seed(&[7; 32]);

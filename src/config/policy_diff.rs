@@ -60,7 +60,7 @@ pub enum DifferenceKind {
 }
 
 impl DifferenceKind {
-    const fn sign(self) -> char {
+    const fn diff_symbol(self) -> char {
         match self {
             Self::Added => '+',
             Self::Removed => '-',
@@ -97,9 +97,9 @@ impl PolicyDiffEntry {
     /// Splits this entry into the changes that many targets may have in common, and one line with the values
     /// that are specific to its target. The diff can then print the common changes once, and one line per
     /// target.
-    fn split(&self) -> (Self, String) {
+    fn split_common_and_specific(&self) -> (Self, String) {
         let mut common = self.clone();
-        let mut line = format!("  {} {}", self.kind.sign(), self.name);
+        let mut line = format!("  {} {}", self.kind.diff_symbol(), self.name);
         if self.table == "target" {
             common.name.clear();
             common.keys.remove("id");
@@ -183,7 +183,7 @@ fn flatten(key: &str, value: &toml::Value, keys: &mut BTreeMap<String, String>) 
 impl fmt::Display for PolicyDiffEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { table, name, kind, keys } = self;
-        let sign = kind.sign();
+        let sign = kind.diff_symbol();
         write!(f, "{sign} {}", format!("{table} {name}").trim_end())?;
         match kind {
             DifferenceKind::Removed => Ok(()),
@@ -202,7 +202,7 @@ impl fmt::Display for PolicyDiff {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (mut groups, mut indices) = (Vec::<(PolicyDiffEntry, Vec<String>)>::new(), BTreeMap::new());
         for one in self.fixed.iter().chain(&self.beside).chain(&self.policies) {
-            let (common, line) = one.split();
+            let (common, line) = one.split_common_and_specific();
             let index = *indices.entry(common.to_string()).or_insert(groups.len());
             match groups.get_mut(index) {
                 Some((shown, lines)) => {
@@ -228,7 +228,7 @@ mod tests {
     use quorate_documents::{genesis::Genesis, rules::Rules};
     use quorate_types::{Millis, SecretKey};
 
-    fn example() -> Genesis {
+    fn example_genesis() -> Genesis {
         let file = PolicyFile::parse("example", POLICY_EXAMPLE).expect("the example is correct");
         let key = SecretKey::from_seed(&[1; 32]).public();
         let agents = file.targets().map(|target| (target.clone(), key)).collect();
@@ -238,12 +238,12 @@ mod tests {
 
     #[test]
     fn a_genesis_does_not_differ_from_itself() {
-        assert!(PolicyDiff::between(&example(), &example()).is_empty());
+        assert!(PolicyDiff::between(&example_genesis(), &example_genesis()).is_empty());
     }
 
     #[test]
     fn each_changed_key_is_reported_with_both_values() {
-        let (before, mut after) = (example(), example());
+        let (before, mut after) = (example_genesis(), example_genesis());
         let policy = after
             .policies
             .iter_mut()
@@ -262,7 +262,7 @@ mod tests {
 
     #[test]
     fn added_removed_reordered_and_epoch_fixed_entries_are_distinguished() {
-        let (before, mut after) = (example(), example());
+        let (before, mut after) = (example_genesis(), example_genesis());
         let gone = after.policies.remove(0).name;
         after.policies[0].name = "another".to_owned();
         after.policies.swap(1, 2);

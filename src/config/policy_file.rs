@@ -404,7 +404,7 @@ impl PolicyText {
                 offsets: Vec::new(),
             });
         };
-        if when.has_bounds() || when.has_detector() {
+        if when.has_non_detector_condition() || when.has_detector() {
             let message = "`expr` can only be combined with `for`";
             return Err(source.error(expression.span(), message));
         }
@@ -489,8 +489,11 @@ fn check_when(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<Conditi
         return Ok(condition);
     }
     if let (Some(_), Some(inactive)) = (&text.absent, &text.inactive) {
-        return Err(source.error(inactive.span(), "`inactive` already covers `absent`, because it also fires when samples stop: use only one of \
-             them"));
+        return Err(source.error(
+            inactive.span(),
+            "`inactive` already covers `absent`, because it also fires when samples stop: use only one of \
+             them",
+        ));
     }
     let key = if text.inactive.is_some() { "inactive" } else { "absent" };
     let silence = text.absent.as_ref().or(text.inactive.as_ref());
@@ -516,7 +519,7 @@ fn check_when(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<Conditi
                 let message = format!("`{key}` already sets how long the condition must last; remove `for`");
                 return Err(source.error(hold.span(), message));
             }
-            let after_milli_intervals = check_intervals(key, absent, source)?;
+            let after_milli_intervals = check_interval_multiple(key, absent, source)?;
             return Ok(match text.inactive {
                 Some(_) => Condition::Inactivity { after_milli_intervals },
                 None => Condition::Absence { after_milli_intervals },
@@ -552,7 +555,7 @@ fn check_when(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<Conditi
 }
 
 /// Validates a multiple of a series' learned sample interval and returns it in thousandths.
-fn check_intervals(
+fn check_interval_multiple(
     key: &str,
     intervals: &Spanned<Decimal>,
     source: ConfigText<'_>,

@@ -71,7 +71,7 @@ mod tests {
     use quorate_runtime::config_file::DurationText;
     use quorate_types::{Millis, Quantity, format_duration};
 
-    fn read<T: serde::de::DeserializeOwned>(value: &str) -> Option<T> {
+    fn parse_toml_value<T: serde::de::DeserializeOwned>(value: &str) -> Option<T> {
         #[derive(serde::Deserialize)]
         struct SingleValueTable<T> {
             value: T,
@@ -97,7 +97,11 @@ mod tests {
             ("\"18446744073709551615h\"", None),
         ];
         for (text, millis) in rows {
-            assert_eq!(read(text), millis.map(|millis| DurationText(Millis::new(millis))), "{text}");
+            assert_eq!(
+                parse_toml_value(text),
+                millis.map(|millis| DurationText(Millis::new(millis))),
+                "{text}"
+            );
         }
     }
 
@@ -105,7 +109,7 @@ mod tests {
     fn durations_round_trip_through_text() {
         for (millis, text) in [(0, "0ms"), (1, "1ms"), (1500, "1500ms"), (90_000, "90s"), (7_200_000, "2h")] {
             assert_eq!(format_duration(Millis::new(millis)), text);
-            assert_eq!(read(&format!("{text:?}")), Some(DurationText(Millis::new(millis))));
+            assert_eq!(parse_toml_value(&format!("{text:?}")), Some(DurationText(Millis::new(millis))));
         }
     }
 
@@ -114,19 +118,19 @@ mod tests {
         let rows =
             [("20", 20_000_000_000), ("1.5", 1_500_000_000), ("0.1", 100_000_000), ("\"-0.000000001\"", -1)];
         for (text, nanos) in rows {
-            assert_eq!(read(text), Some(Decimal(Quantity::from_nanos(nanos))), "{text}");
+            assert_eq!(parse_toml_value(text), Some(Decimal(Quantity::from_nanos(nanos))), "{text}");
         }
         for text in ["nan", "inf", "\"1e3\"", "true"] {
-            assert_eq!(read::<Decimal>(text), None, "{text}");
+            assert_eq!(parse_toml_value::<Decimal>(text), None, "{text}");
         }
     }
 
     #[test]
     fn attributes_are_strings_integers_or_booleans() {
-        assert_eq!(read("\"1\""), Some(AttributeLiteral(AttributeValue::Text("1".to_owned()))));
-        assert_eq!(read("1"), Some(AttributeLiteral(AttributeValue::Integer(1))));
-        assert_eq!(read("true"), Some(AttributeLiteral(AttributeValue::Bool(true))));
-        assert_eq!(read::<AttributeLiteral>("1.5"), None);
-        assert_eq!(read::<AttributeLiteral>("[1]"), None);
+        assert_eq!(parse_toml_value("\"1\""), Some(AttributeLiteral(AttributeValue::Text("1".to_owned()))));
+        assert_eq!(parse_toml_value("1"), Some(AttributeLiteral(AttributeValue::Integer(1))));
+        assert_eq!(parse_toml_value("true"), Some(AttributeLiteral(AttributeValue::Bool(true))));
+        assert_eq!(parse_toml_value::<AttributeLiteral>("1.5"), None);
+        assert_eq!(parse_toml_value::<AttributeLiteral>("[1]"), None);
     }
 }

@@ -175,12 +175,16 @@ pub enum EndorsementError {
         signer: ReplicaIndex,
     },
     /// The subject's name exceeds the length limit.
-    #[error("{0} sent an endorsement (a signature for a certificate) whose subject name is longer than \
-         {MAX_SUBJECT_NAME_BYTES} bytes")]
+    #[error(
+        "{0} sent an endorsement (a signature for a certificate) whose subject name is longer than \
+         {MAX_SUBJECT_NAME_BYTES} bytes"
+    )]
     NameTooLong(ReplicaIndex),
     /// The subject refers to a target or shard that does not exist in the cluster.
-    #[error("{0} sent an endorsement (a signature for a certificate) for a target or shard that this cluster \
-         does not have")]
+    #[error(
+        "{0} sent an endorsement (a signature for a certificate) for a target or shard that this cluster \
+         does not have"
+    )]
     UnknownSubject(ReplicaIndex),
     /// A signature is invalid: either the one over the subject and digest, or the one over a document whose
     /// digest matches the local document.
@@ -392,7 +396,7 @@ impl EndorsementCollector {
         if self.is_forgotten(&endorsement.subject) {
             return Ok(Vec::new()); // CERT-6
         }
-        if self.is_in_settled_cycle(&endorsement.subject) {
+        if self.is_in_completed_cycle(&endorsement.subject) {
             return Ok(self.report_unmatched(endorsement).into_iter().collect());
         }
         self.buffer_early(endorsement);
@@ -414,8 +418,8 @@ impl EndorsementCollector {
     /// [`Certification::Contradicted`].
     pub fn mark_plans_derived_through(&mut self, cycle: u64) -> Vec<Certification> {
         self.settled_cycle = self.settled_cycle.max(cycle);
-        self.shrink(SubjectKind::Plan);
-        self.shrink(SubjectKind::Advice);
+        self.evict_finished_documents(SubjectKind::Plan);
+        self.evict_finished_documents(SubjectKind::Advice);
         let mut unfounded = Vec::new();
         for of_peer in self.early.values_mut() {
             let (settled, waiting): (BTreeMap<_, _>, BTreeMap<_, _>) = std::mem::take(of_peer)
@@ -473,11 +477,11 @@ impl EndorsementCollector {
         open.or_else(early).or_else(reported)
     }
 
-    fn is_in_settled_cycle(&self, subject: &EndorsementSubject) -> bool {
+    fn is_in_completed_cycle(&self, subject: &EndorsementSubject) -> bool {
         subject.kind.is_per_cycle() && subject.number <= self.settled_cycle
     }
 
-    fn oldest(&self, kind: SubjectKind) -> Option<(&EndorsementSubject, &OpenSubject)> {
+    fn oldest_open_document(&self, kind: SubjectKind) -> Option<(&EndorsementSubject, &OpenSubject)> {
         let first = EndorsementSubject { kind, number: 0, of: String::new() };
         self.open.range(first..).next().filter(|(subject, _)| subject.kind == kind)
     }
@@ -489,30 +493,30 @@ impl EndorsementCollector {
         if let Some(&number) =
             numbers.filter(|numbers| numbers.len() >= MAX_OPEN_PER_NAME).and_then(BTreeSet::first)
         {
-            self.close(EndorsementSubject { number, ..subject.clone() });
+            self.stop_collecting(EndorsementSubject { number, ..subject.clone() });
         } else if self.open_of_kind[subject.kind as usize] >= self.capacity
-            && let Some((oldest, _)) = self.oldest(subject.kind)
+            && let Some((oldest, _)) = self.oldest_open_document(subject.kind)
         {
-            self.close(oldest.clone());
+            self.stop_collecting(oldest.clone());
         }
     }
 
     /// Stops tracking the oldest documents of this kind once they are certified or have expired. This frees
     /// memory after a control cycle with many documents.
-    fn shrink(&mut self, kind: SubjectKind) {
+    fn evict_finished_documents(&mut self, kind: SubjectKind) {
         while self.open_of_kind[kind as usize] > MIN_CAPACITY
-            && let Some((oldest, open)) = self.oldest(kind)
+            && let Some((oldest, open)) = self.oldest_open_document(kind)
             && self.settled_cycle.saturating_sub(oldest.number)
                 > if open.certified { 1 } else { MAX_OPEN_PER_NAME as u64 }
         {
-            self.close(oldest.clone());
+            self.stop_collecting(oldest.clone());
         }
     }
 
     /// Stops collecting endorsements for a document. A plan that was removed from the collector looks the
     /// same as one that was never derived, so later endorsements of plans up to that plan's cycle are ignored
     /// (rule CERT-6).
-    fn close(&mut self, subject: EndorsementSubject) {
+    fn stop_collecting(&mut self, subject: EndorsementSubject) {
         self.open.remove(&subject);
         let EndorsementSubject { kind, number, of } = subject;
         self.open_of_kind[kind as usize] -= 1;
@@ -680,7 +684,7 @@ mod tests {
     use quorate_types::{Committee, Digest, Epoch, ReplicaIndex, SecretKey};
     use std::sync::Arc;
 
-    const TYPE: &str = "application/vnd.quorate.plan.v1+json";
+    const PLAN_DOCUMENT_TYPE: &str = "application/vnd.quorate.plan.v1+json";
 
     fn keys() -> Vec<SecretKey> {
         (1..=4).map(|seed| SecretKey::from_seed(&[seed; 32])).collect()
@@ -691,7 +695,7 @@ mod tests {
         Arc::new(Committee::new(Digest::of(b"cluster"), Epoch::new(1), members).expect("four keys"))
     }
 
-    fn subject() -> EndorsementSubject {
+    fn test_plan_id() -> EndorsementSubject {
         EndorsementSubject { number: 7, kind: SubjectKind::Plan, of: "pool".to_owned() }
     }
 
@@ -700,7 +704,7 @@ mod tests {
         let mut collector = EndorsementCollector::new(committee(), me);
         let key = &keys()[usize::from(index)];
         collector
-            .endorse(&subject(), TYPE, body.to_vec(), key)
+            .endorse(&test_plan_id(), PLAN_DOCUMENT_TYPE, body.to_vec(), key)
             .expect("the subject has not been endorsed before")
             .0
     }
@@ -717,7 +721,7 @@ mod tests {
             .expect("the endorsement is accepted");
         assert!(early.is_empty());
         let (_, output) = collector
-            .endorse(&subject(), TYPE, b"plan".to_vec(), &keys()[0])
+            .endorse(&test_plan_id(), PLAN_DOCUMENT_TYPE, b"plan".to_vec(), &keys()[0])
             .expect("the subject has not been endorsed before");
         assert!(!contains_certificate(&output), "only two of the three required signatures are present");
         let output = collector
@@ -727,7 +731,7 @@ mod tests {
             panic!("expected a certificate, got {output:?}")
         };
         let committee = committee();
-        assert!(envelope.verify(TYPE, committee.iter().map(|(_, key)| key), 3).is_ok());
+        assert!(envelope.verify(PLAN_DOCUMENT_TYPE, committee.iter().map(|(_, key)| key), 3).is_ok());
         let again = collector
             .receive(ReplicaIndex::new(3), endorsement_of(3, b"plan"))
             .expect("the endorsement is accepted");
@@ -737,7 +741,7 @@ mod tests {
     #[test]
     fn a_different_digest_is_reported_and_does_not_count() {
         let mut collector = EndorsementCollector::new(committee(), ReplicaIndex::new(0));
-        let endorsed = collector.endorse(&subject(), TYPE, b"plan".to_vec(), &keys()[0]);
+        let endorsed = collector.endorse(&test_plan_id(), PLAN_DOCUMENT_TYPE, b"plan".to_vec(), &keys()[0]);
         assert!(endorsed.is_some());
         let output = collector
             .receive(ReplicaIndex::new(1), endorsement_of(1, b"forged"))
@@ -760,7 +764,7 @@ mod tests {
     #[test]
     fn an_endorsement_with_the_wrong_signer_or_over_other_bytes_is_rejected() {
         let mut collector = EndorsementCollector::new(committee(), ReplicaIndex::new(0));
-        let _ = collector.endorse(&subject(), TYPE, b"plan".to_vec(), &keys()[0]);
+        let _ = collector.endorse(&test_plan_id(), PLAN_DOCUMENT_TYPE, b"plan".to_vec(), &keys()[0]);
         let stolen = endorsement_of(2, b"plan");
         let refused = collector.receive(ReplicaIndex::new(1), stolen.clone());
         assert!(matches!(refused, Err(EndorsementError::InAnothersName { .. })));
@@ -774,22 +778,28 @@ mod tests {
     }
 
     #[test]
-    fn one_replica_never_endorses_two_digests_for_one_subject() {
+    fn a_replica_never_signs_two_different_versions_of_a_document() {
         let mut collector = EndorsementCollector::new(committee(), ReplicaIndex::new(0));
-        assert!(collector.endorse(&subject(), TYPE, b"plan".to_vec(), &keys()[0]).is_some());
-        assert!(collector.endorse(&subject(), TYPE, b"plan".to_vec(), &keys()[0]).is_some());
-        assert!(collector.endorse(&subject(), TYPE, b"other".to_vec(), &keys()[0]).is_none());
+        assert!(
+            collector.endorse(&test_plan_id(), PLAN_DOCUMENT_TYPE, b"plan".to_vec(), &keys()[0]).is_some()
+        );
+        assert!(
+            collector.endorse(&test_plan_id(), PLAN_DOCUMENT_TYPE, b"plan".to_vec(), &keys()[0]).is_some()
+        );
+        assert!(
+            collector.endorse(&test_plan_id(), PLAN_DOCUMENT_TYPE, b"other".to_vec(), &keys()[0]).is_none()
+        );
     }
 
     #[test]
     fn far_future_endorsements_do_not_evict_the_next_expected_one() {
         let mut collector = EndorsementCollector::new(committee(), ReplicaIndex::new(0));
         let of = |number: u64, body: &[u8]| {
-            let subject = EndorsementSubject { number, ..subject() };
+            let subject = EndorsementSubject { number, ..test_plan_id() };
             let (committee, signer) = (committee(), ReplicaIndex::new(1));
-            Endorsement::sign(subject, TYPE, body, &committee, (signer, &keys()[1]))
+            Endorsement::sign(subject, PLAN_DOCUMENT_TYPE, body, &committee, (signer, &keys()[1]))
         };
-        let next = subject().number + 1;
+        let next = test_plan_id().number + 1;
         for number in std::iter::once(next).chain(next + 1_000..next + 1_600) {
             assert!(
                 collector
@@ -814,7 +824,7 @@ mod tests {
     fn proven_offenders(knows: bool, bodies: &[&[u8]]) -> Vec<ReplicaIndex> {
         let mut collector = EndorsementCollector::new(committee(), ReplicaIndex::new(0));
         if knows {
-            let _ = collector.endorse(&subject(), TYPE, b"plan".to_vec(), &keys()[0]);
+            let _ = collector.endorse(&test_plan_id(), PLAN_DOCUMENT_TYPE, b"plan".to_vec(), &keys()[0]);
         }
         let mut output = Vec::new();
         for body in bodies {
@@ -857,7 +867,7 @@ mod tests {
     #[test]
     fn an_endorsement_without_a_valid_signature_over_its_digest_is_rejected() {
         let mut collector = EndorsementCollector::new(committee(), ReplicaIndex::new(0));
-        let _ = collector.endorse(&subject(), TYPE, b"plan".to_vec(), &keys()[0]);
+        let _ = collector.endorse(&test_plan_id(), PLAN_DOCUMENT_TYPE, b"plan".to_vec(), &keys()[0]);
         let endorsement = endorsement_of(1, b"plan");
         let without = Endorsement { pledge: endorsement.signature, ..endorsement };
         let refused = collector.receive(ReplicaIndex::new(1), without);

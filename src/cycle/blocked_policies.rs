@@ -122,7 +122,7 @@ fn explain_missing_series(
         return status;
     };
     let indicators = std::iter::once(&policy.indicator).chain(policy.condition.additional_indicators());
-    let mut unseen = indicators.zip(genesis.readings_of(index, readings));
+    let mut unseen = indicators.zip(genesis.readings_for_policy(index, readings));
     let Some((indicator, _)) =
         unseen.find(|(_, reading)| matches!(reading, IndicatorReading::NoSamples { since: None, .. }))
     else {

@@ -165,7 +165,7 @@ mod tests {
     use crate::{Cycle, EndingError, EpochEndProof};
     use quorate_documents::{
         fixtures::{
-            finding_policy, next_root, owner_keys, replica_keys, roots, signed_envelope, verified_root,
+            next_root, owner_keys, policy_without_action, replica_keys, roots, signed_envelope, verified_root,
         },
         genesis::{Genesis, Parameters},
         policy::{Condition, Statistic},
@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn original_policies_need_not_fit_the_window_length_of_a_later_epoch() {
-        let mut policy = finding_policy("flow");
+        let mut policy = policy_without_action("flow");
         policy.indicator.statistic = Statistic::Increase;
         policy.indicator.selector.source = SourceId::new("engine").ok();
         let (outflow, stock) = (policy.indicator.selector.clone(), policy.indicator.selector.clone());

@@ -17,7 +17,7 @@ const MAX_LAG: Millis = Millis::from_secs(30);
 
 /// The number of windows after startup during which missing telemetry is not reported as a health problem.
 /// Until then, the replica may not know all sources that its relays forward.
-const SETTLING_WINDOWS: u64 = 4;
+const WARM_UP_WINDOWS: u64 = 4;
 
 /// The maximum number of targets whose problems are listed individually. One agent may serve thousands, and
 /// each listed target takes a line in the status.
@@ -251,7 +251,7 @@ impl WindowProgress {
     #[must_use]
     pub fn is_past_warm_up(&self, agreed: UnixMillis, parameters: &Parameters) -> bool {
         self.started_at > UnixMillis::ZERO
-            && agreed >= self.started_at.plus(parameters.window.times(SETTLING_WINDOWS))
+            && agreed >= self.started_at.plus(parameters.window.times(WARM_UP_WINDOWS))
     }
 
     /// Returns how far the newest closed window lags behind the current time. `now` must come from the

@@ -83,7 +83,7 @@ mod tests {
     };
     use quorate_types::{Digest, ReplicaIndex, UnixMillis, WindowIndex};
 
-    fn report_head(window: u64, signed_at: u64) -> Vec<u8> {
+    fn encoded_report_header(window: u64, signed_at: u64) -> Vec<u8> {
         let header = ReportHeader {
             replica: ReplicaIndex::new(2),
             window: WindowIndex::new(window),
@@ -105,17 +105,17 @@ mod tests {
             let verified = VerifiedEvidence::verify(evidence, &committee()).expect("the evidence is valid");
             Some((verified.offender().as_u16(), verified.kind()))
         };
-        assert_eq!(hear(6, &report_head(7, 1), &refused(ReportRefusal::BadSignature)), None);
-        assert_eq!(hear(6, &report_head(7, 2), &[]), None);
-        assert_eq!(hear(6, &report_head(7, 2), &refused(ReportRefusal::Duplicate)), None, "a copy");
-        assert_eq!(hear(6, &report_head(8, 3), &[]), None, "another window");
+        assert_eq!(hear(6, &encoded_report_header(7, 1), &refused(ReportRefusal::BadSignature)), None);
+        assert_eq!(hear(6, &encoded_report_header(7, 2), &[]), None);
+        assert_eq!(hear(6, &encoded_report_header(7, 2), &refused(ReportRefusal::Duplicate)), None, "a copy");
+        assert_eq!(hear(6, &encoded_report_header(8, 3), &[]), None, "another window");
         let late = refused(ReportRefusal::OutsideOpenWindows);
-        assert_eq!(hear(6, &report_head(7, 3), &late), Some((2, EvidenceKind::DoubleReport)));
+        assert_eq!(hear(6, &encoded_report_header(7, 3), &late), Some((2, EvidenceKind::DoubleReport)));
         for window in 9..80 {
-            assert_eq!(hear(window, &report_head(window, 2), &[]), None);
+            assert_eq!(hear(window, &encoded_report_header(window, 2), &[]), None);
         }
         assert_eq!(
-            hear(80, &report_head(70, 4), &late),
+            hear(80, &encoded_report_header(70, 4), &late),
             Some((2, EvidenceKind::DoubleReport)),
             "an open window"
         );
@@ -127,7 +127,7 @@ mod tests {
         let mut received = DoubleReportDetector::default();
         let mut hear = |closed: u64, window: u64, signed_at: u64| {
             let closed = Some(WindowIndex::new(closed));
-            received.observe(&report_head(window, signed_at), &[], closed, &committee()).is_some()
+            received.observe(&encoded_report_header(window, signed_at), &[], closed, &committee()).is_some()
         };
         assert!(!hear(1_000, 1_001, 1));
         for far in (5_000..5_100).chain(0..100) {

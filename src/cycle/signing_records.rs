@@ -193,16 +193,19 @@ mod tests {
     use quorate_consensus::certify::{EndorsementSubject, SubjectKind};
     use quorate_types::{Digest, WindowIndex};
 
-    fn subject(of: &str, number: u64) -> EndorsementSubject {
+    fn plan_subject(of: &str, number: u64) -> EndorsementSubject {
         EndorsementSubject { kind: SubjectKind::Plan, number, of: of.to_owned() }
     }
 
     fn endorsement_record(of: &str, number: u64) -> SigningRecord {
-        SigningRecord::Endorsed { subject: subject(of, number), digest: Digest::of(&number.to_le_bytes()) }
+        SigningRecord::Endorsed {
+            subject: plan_subject(of, number),
+            digest: Digest::of(&number.to_le_bytes()),
+        }
     }
 
     #[test]
-    fn a_discarded_subject_is_never_treated_as_new_even_after_a_restore() {
+    fn a_document_whose_signing_record_was_dropped_never_counts_as_unsigned() {
         let most = MAX_SUBJECTS_PER_NAME as u64;
         let mut seals = SigningRecords::default();
         seals.insert(SigningRecord::Report { window: WindowIndex::new(7), head: vec![1], body: vec![2] });
@@ -216,7 +219,7 @@ mod tests {
         }
         for seals in [&seals, &again] {
             assert_eq!(seals.newest_report(), Some(WindowIndex::new(7)));
-            let known = |of, number| seals.signing_status(&subject(of, number));
+            let known = |of, number| seals.signing_status(&plan_subject(of, number));
             let endorsed = |number: u64| SigningStatus::Endorsed(Digest::of(&number.to_le_bytes()));
             let newest = 10 * (most + 1);
             // A name that is signed often does not evict the records of a name that is signed rarely.
@@ -238,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn removed_names_share_one_high_water_mark_and_their_numbers_are_never_signed_again() {
+    fn sequence_numbers_signed_for_removed_targets_are_never_signed_again() {
         let mut seals = SigningRecords::default();
         (1..=100).for_each(|number| seals.insert(endorsement_record(&format!("removed-{number}"), number)));
         seals.insert(endorsement_record("pool", 5));
@@ -251,14 +254,14 @@ mod tests {
         let mut restarted = SigningRecords::default();
         seals.records_to_persist().into_iter().for_each(|seal| restarted.insert(seal));
         restarted.insert(endorsement_record("removed-7", 101));
-        let known = |of, number| restarted.signing_status(&subject(of, number));
+        let known = |of, number| restarted.signing_status(&plan_subject(of, number));
         assert_eq!([known("removed-7", 7), known("removed-99", 99)], [SigningStatus::Forgotten; 2]);
         assert_eq!([known("removed-7", 102), known("new", 100)], [SigningStatus::New; 2]);
         assert!(matches!(known("pool", 5), SigningStatus::Endorsed(_)));
     }
 
     #[test]
-    fn the_number_of_records_per_name_is_bounded() {
+    fn the_number_of_signing_records_per_target_is_bounded() {
         let mut seals = SigningRecords::default();
         for number in 0..10_000 {
             seals.insert(endorsement_record("pool", number));

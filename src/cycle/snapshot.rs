@@ -113,7 +113,9 @@ impl Cycle {
             analyzer = Analyzer::new(state.genesis()); // FOLD-N7, FOLD-N9
         }
         if !analyzer.matches_genesis(state.genesis()) {
-            return Err(RestoreError::Unsound("the snapshot's analyzer state does not match the current policies"));
+            return Err(RestoreError::Unsound(
+                "the snapshot's analyzer state does not match the current policies",
+            ));
         }
         (self.state, self.analyzer) = (state, analyzer);
         self.collector.set_documents_per_cycle(self.state.genesis().policies.len());

@@ -105,7 +105,7 @@ fn genesis() -> Genesis {
     }
 }
 
-fn backlog(value: i64) -> WindowSummary {
+fn summary_with_backlog(value: i64) -> WindowSummary {
     let key = SeriesKey {
         source: SourceId::new("engine").expect("a valid name"),
         name: "backlog".to_owned(),
@@ -304,8 +304,8 @@ const FIRST_WINDOW: u64 = 1000;
 #[test]
 fn a_backlog_leads_to_one_logged_plan_that_every_replica_derived_independently() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| backlog(2));
-    cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
+    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
+    cluster.report(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
     for output in &cluster.outputs {
         let [plan] = output.plans.as_slice() else { panic!("one plan, not {:?}", output.plans) };
         assert_eq!(plan.desired, DesiredState::Slots { slots: 6 });
@@ -331,14 +331,14 @@ fn a_backlog_leads_to_one_logged_plan_that_every_replica_derived_independently()
 #[test]
 fn a_replica_submits_one_clock_reading_per_window_while_nothing_commits() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| backlog(2));
+    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
     for window in [FIRST_WINDOW + 1, FIRST_WINDOW + 2] {
         let window = WindowIndex::new(window);
         let close = window.close(WINDOW);
         for index in 0..3 {
             cluster.cycles[index].report(
                 window,
-                backlog(2),
+                summary_with_backlog(2),
                 &UnseenSources::default(),
                 close.plus(Millis::from_secs(2)),
             );
@@ -358,8 +358,8 @@ fn a_replica_submits_one_clock_reading_per_window_while_nothing_commits() {
 #[test]
 fn no_message_sent_before_certification_contains_the_plan_bytes() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| backlog(2));
-    cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
+    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
+    cluster.report(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
     for output in &cluster.outputs {
         let [plan] = output.plans.as_slice() else { panic!("one plan, not {:?}", output.plans) };
         let body = plan.to_bytes();
@@ -382,11 +382,16 @@ fn no_message_sent_before_certification_contains_the_plan_bytes() {
 #[test]
 fn three_reports_that_disagree_are_disputed_and_lead_to_no_plan() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| backlog(2));
+    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
     let window = WindowIndex::new(FIRST_WINDOW + 1);
     let after = |secs| window.close(WINDOW).plus(Millis::from_secs(secs));
     for (index, length) in [2, 37, 37].into_iter().enumerate() {
-        cluster.cycles[index].report(window, backlog(length), &UnseenSources::default(), after(2));
+        cluster.cycles[index].report(
+            window,
+            summary_with_backlog(length),
+            &UnseenSources::default(),
+            after(2),
+        );
         cluster.collect_outputs(index);
     }
     cluster.commit_submitted_commands();
@@ -408,13 +413,13 @@ fn three_reports_that_disagree_are_disputed_and_lead_to_no_plan() {
 #[test]
 fn a_lying_replica_changes_no_plan_and_its_conflicting_endorsement_raises_an_alarm() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| backlog(2));
-    cluster.report(FIRST_WINDOW + 1, |index| backlog(if index == 3 { 1_000_000 } else { 2 }));
+    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
+    cluster.report(FIRST_WINDOW + 1, |index| summary_with_backlog(if index == 3 { 1_000_000 } else { 2 }));
     assert!(
         cluster.outputs.iter().all(|output| output.plans.is_empty()),
         "one lying replica cannot trigger a plan"
     );
-    cluster.report(FIRST_WINDOW + 2, |index| backlog(if index == 3 { 0 } else { 40 }));
+    cluster.report(FIRST_WINDOW + 2, |index| summary_with_backlog(if index == 3 { 0 } else { 40 }));
     assert!(
         cluster.outputs.iter().all(|output| output.plans.len() == 1),
         "one lying replica cannot suppress a plan"
@@ -436,14 +441,19 @@ fn a_lying_replica_changes_no_plan_and_its_conflicting_endorsement_raises_an_ala
 #[test]
 fn a_restarted_replica_resends_the_report_that_it_signed_before() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| backlog(2));
+    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
     let mut again = cycle(&cluster.committee, 0);
     for seal in cluster.outputs[0].signing_records.clone() {
         again.restore(seal);
     }
     assert_eq!(again.newest_report(), Some(WindowIndex::new(FIRST_WINDOW)));
     let anything = UnseenSources::all_sources();
-    again.report(WindowIndex::new(FIRST_WINDOW), backlog(99), &anything, UnixMillis::new(99_999_999));
+    again.report(
+        WindowIndex::new(FIRST_WINDOW),
+        summary_with_backlog(99),
+        &anything,
+        UnixMillis::new(99_999_999),
+    );
     assert!(again.poll_output().is_none(), "a window is reported once, even if the summary differs");
     again.resubmit();
     let Some(CycleOutput::Submit(command)) = again.poll_output() else {
@@ -460,7 +470,7 @@ fn a_restarted_replica_resends_the_report_that_it_signed_before() {
 fn heads_are_certified_periodically_with_increasing_numbers() {
     let mut cluster = CycleTestCluster::new();
     for window in FIRST_WINDOW..FIRST_WINDOW + 4 {
-        cluster.report(window, |_| backlog(2));
+        cluster.report(window, |_| summary_with_backlog(2));
         cluster.deliver_endorsements(&[0, 1, 2, 3]);
     }
     for output in &cluster.outputs {
@@ -474,8 +484,8 @@ fn heads_are_certified_periodically_with_increasing_numbers() {
 fn a_replica_that_withholds_endorsements_raises_no_alarm_and_still_gets_the_certificate() {
     let mut cluster = CycleTestCluster::new();
     cluster.cycles[0].withhold(super::WithheldEndorsements::Plans);
-    cluster.report(FIRST_WINDOW, |_| backlog(2));
-    cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
+    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
+    cluster.report(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
     let plans = |output: &CollectedOutputs| {
         output.endorsements.iter().filter(|one| one.subject.kind == super::SubjectKind::Plan).count()
     };
@@ -495,12 +505,12 @@ fn restored_from_snapshot(cluster: &CycleTestCluster, index: u16, snapshot: &[u8
 #[test]
 fn a_replica_restored_from_a_snapshot_behaves_like_its_peers() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| backlog(2));
-    cluster.report(FIRST_WINDOW + 1, |_| backlog(2));
+    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
+    cluster.report(FIRST_WINDOW + 1, |_| summary_with_backlog(2));
     let snapshot = cluster.cycles[1].snapshot();
     cluster.cycles[0] = restored_from_snapshot(&cluster, 0, &snapshot);
     cluster.outputs[0] = CollectedOutputs::default();
-    cluster.report(FIRST_WINDOW + 2, |_| backlog(37));
+    cluster.report(FIRST_WINDOW + 2, |_| summary_with_backlog(37));
     assert_eq!(cluster.outputs[0].plans, cluster.outputs[1].plans, "it derives the same plan");
     cluster.deliver_endorsements(&[0, 1, 2, 3]);
     let late = UnixMillis::new((FIRST_WINDOW + 3) * WINDOW.as_millis() + 4_000);
@@ -520,8 +530,8 @@ fn a_replica_restored_from_a_snapshot_behaves_like_its_peers() {
 #[test]
 fn endorsements_from_before_a_snapshot_raise_no_alarm() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| backlog(2));
-    cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
+    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
+    cluster.report(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
     let endorsements = cluster.cycles[1].endorsements();
     let snapshot = cluster.cycles[1].snapshot();
     let mut joined = restored_from_snapshot(&cluster, 0, &snapshot);
@@ -529,14 +539,14 @@ fn endorsements_from_before_a_snapshot_raise_no_alarm() {
         joined.receive(ReplicaIndex::new(1), endorsement).expect("honest endorsements are accepted");
     }
     cluster.cycles[0] = joined;
-    cluster.report(FIRST_WINDOW + 2, |_| backlog(37));
+    cluster.report(FIRST_WINDOW + 2, |_| summary_with_backlog(37));
     assert!(cluster.outputs[0].alarms.is_empty(), "{:?}", cluster.outputs[0].alarms);
 }
 
 #[test]
 fn installing_a_snapshot_discards_derived_documents_and_reuses_peer_endorsements() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| backlog(2));
+    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
     cluster.deliver_endorsements(&[0, 1, 2, 3]);
     let (certified, tip) = (cluster.cycles[1].snapshot(), cluster.tip.clone());
     // Replica 0 diverges: it applies a block that was never committed, with reports that the real cluster
@@ -546,7 +556,7 @@ fn installing_a_snapshot_discards_derived_documents_and_reuses_peer_endorsements
     for index in 1..4 {
         wrong.cycles[index].install(&certified).expect("the snapshot is this cluster's");
     }
-    wrong.report(FIRST_WINDOW + 1, |_| backlog(60));
+    wrong.report(FIRST_WINDOW + 1, |_| summary_with_backlog(60));
     let plan_of = |output: &CollectedOutputs| {
         output.endorsements.iter().find(|one| one.subject.kind == super::SubjectKind::Plan).cloned()
     };
@@ -557,7 +567,7 @@ fn installing_a_snapshot_discards_derived_documents_and_reuses_peer_endorsements
     // The others continue without it. Their endorsements contradict what it derived.
     let mut absent = cycle(&cluster.committee, 0);
     std::mem::swap(&mut absent, &mut cluster.cycles[0]);
-    cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
+    cluster.report(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
     let others: Vec<_> = (1..4).filter_map(|index| plan_of(&cluster.outputs[index])).collect();
     std::mem::swap(&mut absent, &mut cluster.cycles[0]);
     assert!(others.iter().all(|other| other.subject == own.subject && other.digest != own.digest));
@@ -599,8 +609,8 @@ fn each_snapshot_format_has_a_distinct_version() {
     ];
     for (rules, pinned_version, digest) in pinned {
         let mut cluster = CycleTestCluster::from_genesis(&Genesis { rules, ..genesis() });
-        cluster.report(FIRST_WINDOW, |_| backlog(2));
-        cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
+        cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
+        cluster.report(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
         cluster.deliver_endorsements(&[0, 1, 2, 3]);
         let cycle = &cluster.cycles[0];
         let snapshot = cycle.snapshot();
@@ -624,8 +634,8 @@ fn each_snapshot_format_has_a_distinct_version() {
 #[test]
 fn signing_records_survive_a_snapshot_install_and_a_restore() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| backlog(2));
-    cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
+    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
+    cluster.report(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
     let snapshot = cluster.cycles[1].snapshot();
     let before = cluster.cycles[0].signing_records();
     cluster.cycles[0].install(&snapshot).expect("the snapshot is this cluster's");
@@ -639,9 +649,9 @@ fn signing_records_survive_a_snapshot_install_and_a_restore() {
 #[test]
 fn a_snapshot_that_is_refused_changes_nothing() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| backlog(2));
+    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
     let sound = cluster.cycles[1].snapshot();
-    cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
+    cluster.report(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
     let root = cluster.cycles[0].snapshot_root_digest();
     let longer = [sound.as_slice(), &[0]].concat();
     for refused in [&sound[..sound.len() - 1], &sound[1..], &longer, &[]] {
@@ -657,7 +667,7 @@ fn replica_memory_does_not_grow_with_the_number_of_windows() {
     cluster.cycles[3].withhold(super::WithheldEndorsements::Everything);
     let mut kept = Vec::new();
     for window in 0..96 {
-        cluster.report(FIRST_WINDOW + window, |_| backlog(if window % 12 < 6 { 40 } else { 2 }));
+        cluster.report(FIRST_WINDOW + window, |_| summary_with_backlog(if window % 12 < 6 { 40 } else { 2 }));
         cluster.deliver_endorsements(&[0, 1, 2]);
         let now = UnixMillis::new((FIRST_WINDOW + window + 1) * WINDOW.as_millis() + 4_000);
         for index in 0..4 {
@@ -685,7 +695,7 @@ fn replica_memory_does_not_grow_with_the_number_of_windows() {
 #[test]
 fn an_endorsement_for_a_target_that_is_not_known_yet_is_not_an_error() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| backlog(37));
+    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(37));
     let endorsements = &cluster.outputs[1].endorsements;
     let mut ahead = endorsements.first().expect("it derived a plan").clone();
     ahead.subject.of = "airflow/added".into();

@@ -141,16 +141,16 @@ fn undecided_reason(policy: &Policy, reading: IndicatorReading) -> Option<Undeci
 #[cfg(test)]
 mod tests {
     use super::{Condition, IndicatorReading, Interval, Policy, ThresholdSide, undecided_reason};
-    use quorate_documents::fixtures::finding_policy;
+    use quorate_documents::fixtures::policy_without_action;
     use quorate_types::{Millis, Quantity};
 
     #[test]
-    fn a_lower_bound_past_the_threshold_decides_an_above_condition_but_not_a_below_one() {
+    fn a_lower_bound_over_the_threshold_is_conclusive_only_for_an_upper_threshold() {
         let reading = IndicatorReading::Fresh(Interval::point(Quantity::from_i64(8)).without_upper_bound());
         for (side, is_blind) in [(ThresholdSide::Above, false), (ThresholdSide::Below, true)] {
             let (enter, leave) = (Quantity::ONE, Quantity::ONE);
             let condition = Condition::Threshold { side, enter, leave, hold: Millis::ZERO };
-            let policy = Policy { condition, ..finding_policy("pollers") };
+            let policy = Policy { condition, ..policy_without_action("pollers") };
             assert_eq!(undecided_reason(&policy, reading).is_some(), is_blind, "{side:?}");
         }
     }

@@ -47,7 +47,7 @@ const DEFAULT_POLICY: &str = include_str!("../../examples/policies/airflow.toml"
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns a warning if the policy file has changed since the cluster was created from it.
-fn policy_change_notice(path: &Path, created: &Genesis, speed: ReplaySpeed) -> Option<String> {
+fn policy_change_warning(path: &Path, created: &Genesis, speed: ReplaySpeed) -> Option<String> {
     let file = path.display();
     let policies = PolicyFile::read(path).map(|file| file.genesis_with_defaults_from(created));
     let differs = match policies {
@@ -228,12 +228,12 @@ impl DevCluster {
             processes,
             root: self.layout.root(),
             envelopes,
-            logs: self.logs(),
+            logs: self.log_directory(),
             databases: if self.postgres.is_some() { urls } else { Vec::new() },
         })
     }
 
-    fn logs(&self) -> PathBuf {
+    fn log_directory(&self) -> PathBuf {
         self.directory.path().join("logs")
     }
 
@@ -291,7 +291,7 @@ impl DevCluster {
             write_replica_files(layout, &replicas)?;
             let genesis = PolicyFile::read(&layout.genesis())?.genesis(&GenesisDefaults::default())?;
             if let Some(path) = &plan.policy
-                && let Some(reported) = policy_change_notice(path, &genesis, plan.speed.parse()?)
+                && let Some(reported) = policy_change_warning(path, &genesis, plan.speed.parse()?)
             {
                 show(DevClusterUpdate::Step(reported));
             }
@@ -316,7 +316,7 @@ impl DevCluster {
     }
 
     fn start_child(&mut self, name: &str, arguments: &[String]) -> Result<(), DevError> {
-        let logs = self.logs();
+        let logs = self.log_directory();
         std::fs::create_dir_all(&logs).map_err(|error| DevError::Write { path: logs.clone(), error })?;
         let log = logs.join(format!("{name}.log"));
         self.children.push(Child::start(
@@ -422,7 +422,7 @@ impl DevCluster {
                 Ok(Some(ChildEvent::Exited { name })) => return Err(self.early_exit_error(&name)),
                 Ok(None) | Err(_) => {
                     let missing = missing.into_iter().collect();
-                    return Err(DevError::NotReady { missing, logs: self.logs() });
+                    return Err(DevError::NotReady { missing, logs: self.log_directory() });
                 }
             }
         }
@@ -469,7 +469,8 @@ impl DevCluster {
             .find(|index| ReplicaIndex::new(*index).to_string() == name)
             .map(|index| self.layout.replica_config(index.into()));
         let child = self.children.iter_mut().find(|child| child.name == name);
-        let how = child.and_then(Child::exit_status).unwrap_or_else(|| "its standard output is closed".to_owned());
+        let how =
+            child.and_then(Child::exit_status).unwrap_or_else(|| "its standard output is closed".to_owned());
         match config {
             Some(config) => format!(
                 "{name} exited ({how}); the other processes keep running. To restart it: quorate run \

@@ -282,7 +282,7 @@ mod tests {
     use super::{DatabaseTemplate, DatabaseTemplateError, ReplicaDatabase};
 
     #[test]
-    fn a_template_gives_each_replica_a_database_and_shows_no_password() {
+    fn a_url_template_gives_each_replica_a_database_and_shows_no_password() {
         let text = "postgres://me:secret@host:5433/quorate_{replica}?sslmode=disable";
         let template: DatabaseTemplate = text.parse().expect("it is a template");
         assert_eq!(template.url(12), "postgres://me:secret@host:5433/quorate_r12?sslmode=disable");
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_template_is_rejected_without_being_printed() {
+    fn an_invalid_url_template_is_rejected_without_being_printed() {
         let rows = [
             ("mysql://me:secret@host/{replica}", DatabaseTemplateError::Scheme),
             ("", DatabaseTemplateError::Scheme),

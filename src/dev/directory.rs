@@ -142,7 +142,7 @@ mod tests {
     use std::fs::{self, File};
 
     #[test]
-    fn a_second_instance_gets_an_error_that_identifies_the_first() {
+    fn locking_a_locked_directory_fails_and_identifies_the_lock_holder() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let mut first = DevDirectory::acquire(directory.path()).expect("the directory is not locked");
         first

@@ -33,13 +33,13 @@ async fn wait_for_orphans_within(directory: &Path, patience: Duration) -> usize 
             return 0;
         }
         if tokio::time::Instant::now() >= until {
-            return kill_all(directory).await;
+            return kill_orphans(directory).await;
         }
         tokio::time::sleep(POLL).await;
     }
 }
 
-async fn kill_all(directory: &Path) -> usize {
+async fn kill_orphans(directory: &Path) -> usize {
     let mut killed = 0;
     // A process that is blocked on disk I/O cannot be killed. Later checks then report the ports and locks
     // that it holds.
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_processes_of_the_directory_are_waited_for() {
+    async fn only_orphans_from_the_same_cluster_directory_are_waited_for() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         assert_eq!(wait_for_orphans(directory.path()).await, 0);
         let mut child = spawn_sleep(directory.path(), "1");

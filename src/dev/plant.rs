@@ -33,7 +33,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The maximum number of requests queued for a plant (the simulated system in a backtest) that answers
 /// without reading them.
-const MAX_UNREAD_ORDERS: usize = 1_024;
+const MAX_UNREAD_REQUESTS: usize = 1_024;
 
 /// A plant (the simulated system in a backtest) that runs as a child process.
 #[derive(Debug)]
@@ -59,7 +59,7 @@ impl PlantStopHandle {
     /// Kills the simulated system's process and all its child processes immediately.
     pub fn stop(&self) {
         self.stopped.store(true, Relaxed);
-        kill(self.group);
+        kill_group(self.group);
     }
 }
 
@@ -77,7 +77,7 @@ impl ProcessPlant {
             .spawn()?;
         // Each stream has a separate thread, so that the caller can time out on a plant that neither reads
         // nor writes.
-        let (orders, unread) = mpsc::sync_channel::<Vec<u8>>(MAX_UNREAD_ORDERS);
+        let (orders, unread) = mpsc::sync_channel::<Vec<u8>>(MAX_UNREAD_REQUESTS);
         if let Some(mut stdin) = child.stdin.take() {
             thread::spawn(move || {
                 // Write errors are ignored, because the reader thread detects that the plant has exited.
@@ -154,13 +154,13 @@ impl ProcessPlant {
             waited += EXIT_POLL_INTERVAL;
         }
         let by_itself = waited < EXIT_TIMEOUT;
-        kill(self.process_group_id());
+        kill_group(self.process_group_id());
         self.is_reaped = true;
         self.child.wait().ok().filter(|_| by_itself)
     }
 }
 
-fn kill(group: Option<Pid>) {
+fn kill_group(group: Option<Pid>) {
     // The process group may already be empty.
     let _ = group.map(|group| kill_process_group(group, Signal::KILL));
 }
@@ -184,9 +184,10 @@ impl BacktestPlant for ProcessPlant {
         let (number, time_out) = (self.line, self.time_out.as_millis());
         let taken = self.orders.as_ref().map_or(Ok(()), |orders| orders.try_send(order.to_line()));
         if let Err(TrySendError::Full(_)) = taken {
-            let why =
-                format!("the plant (the --plant command) does not read its standard input: {MAX_UNREAD_ORDERS} \
-                     input lines are waiting");
+            let why = format!(
+                "the plant (the --plant command) does not read its standard input: {MAX_UNREAD_REQUESTS} \
+                     input lines are waiting"
+            );
             return Err(PlantFailure(why));
         }
         match self.receive_answer() {
@@ -206,9 +207,13 @@ impl BacktestPlant for ProcessPlant {
                 let how =
                     self.shut_down().map_or_else(|| "its output is closed".to_owned(), |s| s.to_string());
                 if self.stopped.load(Relaxed) {
-                    return Err(PlantFailure("the plant (the --plant command) was stopped on request".to_owned()));
+                    return Err(PlantFailure(
+                        "the plant (the --plant command) was stopped on request".to_owned(),
+                    ));
                 }
-                Err(PlantFailure(format!("the plant (the --plant command) exited before it wrote line {number} ({how})")))
+                Err(PlantFailure(format!(
+                    "the plant (the --plant command) exited before it wrote line {number} ({how})"
+                )))
             }
         }
     }

@@ -355,7 +355,7 @@ mod tests {
     use super::{DatabaseKind, DevOptions, DevSettings, DevSettingsError, ResolvedDevSettings};
     use std::{fs, path::Path};
 
-    fn resolve(directory: &Path, asked: &DevOptions) -> Result<ResolvedDevSettings, String> {
+    fn resolve_settings(directory: &Path, asked: &DevOptions) -> Result<ResolvedDevSettings, String> {
         DevSettings::resolve(directory, asked).map_err(|error| error.to_string())
     }
 
@@ -363,14 +363,17 @@ mod tests {
     fn an_existing_cluster_can_change_its_ports_but_not_what_its_root_depends_on() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let asked = DevOptions { replicas: Some(5), speed: Some("20".to_owned()), ..DevOptions::default() };
-        let made = resolve(directory.path(), &asked).expect("the directory is new");
+        let made = resolve_settings(directory.path(), &asked).expect("the directory is new");
         assert!(!made.is_created && made.plan.replicas == 5 && made.plan.otlp_port == 4318);
         made.plan.save(directory.path()).expect("the directory exists");
         fs::write(directory.path().join("root.json"), "").expect("the directory exists");
 
-        let again = resolve(directory.path(), &DevOptions::default()).expect("resumed");
+        let again = resolve_settings(directory.path(), &DevOptions::default()).expect("resumed");
         assert_eq!(again, ResolvedDevSettings { is_created: true, ..made.clone() });
-        let moved = resolve(directory.path(), &DevOptions { base_port: Some(9100), ..DevOptions::default() });
+        let moved = resolve_settings(
+            directory.path(),
+            &DevOptions { base_port: Some(9100), ..DevOptions::default() },
+        );
         assert_eq!(moved.expect("ports may change").plan, DevSettings { base_port: 9100, ..made.plan });
         let rows = [
             (DevOptions { replicas: Some(4), ..DevOptions::default() }, "created with --replicas 5, not 4"),
@@ -384,7 +387,7 @@ mod tests {
             ),
         ];
         for (asked, words) in rows {
-            let reported = resolve(directory.path(), &asked).expect_err(words);
+            let reported = resolve_settings(directory.path(), &asked).expect_err(words);
             assert!(reported.contains(words) && reported.contains("choose another --data-dir"), "{reported}");
         }
     }
@@ -393,12 +396,13 @@ mod tests {
     fn an_interrupted_bootstrap_can_be_repeated_with_any_flags() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let asked = DevOptions { replicas: Some(7), policy: Some("my.toml".into()), ..DevOptions::default() };
-        let made = resolve(directory.path(), &asked).expect("the directory is new").plan;
+        let made = resolve_settings(directory.path(), &asked).expect("the directory is new").plan;
         made.save(directory.path()).expect("the directory exists");
-        let again =
-            resolve(directory.path(), &DevOptions::default()).expect("the cluster is not created yet");
+        let again = resolve_settings(directory.path(), &DevOptions::default())
+            .expect("the cluster is not created yet");
         assert_eq!(again, ResolvedDevSettings { plan: made, is_created: false });
-        let other = resolve(directory.path(), &DevOptions { replicas: Some(1), ..DevOptions::default() });
+        let other =
+            resolve_settings(directory.path(), &DevOptions { replicas: Some(1), ..DevOptions::default() });
         assert_eq!(other.expect("nothing depends on it yet").plan.replicas, 1);
     }
 
@@ -423,7 +427,7 @@ mod tests {
                     .expect("the directory is writable");
                 fs::write(path, text).expect("the directory is writable");
             }
-            let reported = resolve(directory.path(), &DevOptions::default()).expect_err(words);
+            let reported = resolve_settings(directory.path(), &DevOptions::default()).expect_err(words);
             assert!(reported.contains(words) && reported.contains("choose another --data-dir"), "{reported}");
         }
     }
@@ -447,11 +451,11 @@ mod tests {
     fn the_use_of_external_databases_is_saved() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let database = "postgres://me@host/quorate_{replica}".parse().ok();
-        let made = resolve(directory.path(), &DevOptions { database, ..DevOptions::default() })
+        let made = resolve_settings(directory.path(), &DevOptions { database, ..DevOptions::default() })
             .expect("the directory is new");
         made.plan.save(directory.path()).expect("the directory exists");
-        let again =
-            resolve(directory.path(), &DevOptions::default()).expect("the directory has saved settings");
+        let again = resolve_settings(directory.path(), &DevOptions::default())
+            .expect("the directory has saved settings");
         assert_eq!(again.plan.database, DatabaseKind::External);
     }
 }

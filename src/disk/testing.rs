@@ -75,7 +75,7 @@ impl MemoryDisk {
     }
 
     /// Returns the number of operations performed so far.
-    pub fn operations(&self) -> usize {
+    pub fn operation_count(&self) -> usize {
         self.0.borrow().operations
     }
 
@@ -84,21 +84,21 @@ impl MemoryDisk {
         state.files[name].bytes.len() - state.files[name].durable.len()
     }
 
-    pub fn names(&self) -> Vec<String> {
+    pub fn file_names(&self) -> Vec<String> {
         self.0.borrow().files.keys().cloned().collect()
     }
 
     /// Returns the names of the journal's segments, in order.
     pub fn segments(&self) -> Vec<String> {
-        self.names().into_iter().filter(|name| name.ends_with(".journal")).collect()
+        self.file_names().into_iter().filter(|name| name.ends_with(".journal")).collect()
     }
 
-    pub fn bytes(&self, name: &str) -> Vec<u8> {
+    pub fn file_contents(&self, name: &str) -> Vec<u8> {
         self.0.borrow().files[name].bytes.clone()
     }
 
     /// Overwrites a file directly, bypassing the journal.
-    pub fn put(&self, name: &str, bytes: Vec<u8>) {
+    pub fn overwrite_file(&self, name: &str, bytes: Vec<u8>) {
         let mut state = self.0.borrow_mut();
         state.durable_names.insert(name.to_owned());
         state.files.insert(name.to_owned(), MemoryFile { durable: bytes.clone(), bytes });
@@ -143,7 +143,7 @@ impl MemoryDisk {
 
 impl Disk for MemoryDisk {
     fn list(&self) -> Result<Vec<String>, DiskError> {
-        Ok(self.names())
+        Ok(self.file_names())
     }
 
     fn create(&mut self, name: &str) -> Result<(), DiskError> {
@@ -206,5 +206,21 @@ impl Disk for MemoryDisk {
             }
             Some(())
         })
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl MemoryDisk {
+    pub fn operations(&self) -> usize {
+        self.operation_count()
+    }
+
+    pub fn names(&self) -> Vec<String> {
+        self.file_names()
+    }
+
+    pub fn bytes(&self, name: &str) -> Vec<u8> {
+        self.file_contents(name)
     }
 }

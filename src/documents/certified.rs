@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_non_strict_plan_is_rejected_even_if_a_quorum_signed_it() {
+    fn a_plan_that_fails_strict_parsing_is_rejected_even_if_a_quorum_signed_it() {
         let plan = Plan { rollback: DesiredState::Running {}, ..plan() };
         let body = String::from_utf8(plan.to_bytes()).expect("JSON is UTF-8");
         let cases = [
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_non_strict_head_is_rejected_even_if_a_quorum_signed_it() {
+    fn a_head_that_fails_strict_parsing_is_rejected_even_if_a_quorum_signed_it() {
         let body = String::from_utf8(head(7, Mode::Act).to_bytes()).expect("JSON is UTF-8");
         let cases = [
             (r#""mode":"act""#, r#""mode":"act","mode":"act""#),

@@ -47,7 +47,7 @@ pub fn target() -> TargetId {
 }
 
 /// Returns a policy without an action.
-pub fn finding_policy(name: &str) -> Policy {
+pub fn policy_without_action(name: &str) -> Policy {
     let selector = Selector { source: None, name: "queue".to_owned(), attributes: Attributes::new() };
     Policy {
         name: name.to_owned(),
@@ -193,11 +193,11 @@ pub fn certified_plan(plan: &Plan) -> Certified<Plan> {
 
 /// Returns a head for shard 0 that lists [`plan`] as the newest plan, dated one second after it.
 pub fn head(number: u64, mode: Mode) -> Head {
-    head_of(number, mode, &plan())
+    head_listing_plan(number, mode, &plan())
 }
 
 /// Returns a head for shard 0 that lists the given plan as the newest.
-pub fn head_of(number: u64, mode: Mode, plan: &Plan) -> Head {
+pub fn head_listing_plan(number: u64, mode: Mode, plan: &Plan) -> Head {
     Head {
         v: 1,
         cluster: plan.cluster,

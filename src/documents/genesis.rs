@@ -233,8 +233,10 @@ pub enum GenesisError {
     #[error("sources: {0}")]
     Sources(&'static str),
     /// A policy names a witness (another policy that must also have a finding) that does not exist.
-    #[error("policy {policy:?}: its witness {witness:?} is not a known policy; `witness` must name another \
-         policy, which has to confirm the symptom")]
+    #[error(
+        "policy {policy:?}: its witness {witness:?} is not a known policy; `witness` must name another \
+         policy, which has to confirm the symptom"
+    )]
     UnknownWitness {
         /// The name of the invalid policy.
         policy: String,
@@ -256,8 +258,10 @@ pub enum GenesisError {
         target: TargetId,
     },
     /// A policy with `for_each` is invalid for some of the targets that it covers.
-    #[error("policy {name:?} does not fit {targets}: {why}; change those targets, or exclude them by listing \
-         them in the policy's `except`")]
+    #[error(
+        "policy {name:?} does not fit {targets}: {why}; change those targets, or exclude them by listing \
+         them in the policy's `except`"
+    )]
     Instances {
         /// The name of the policy with `for_each`.
         name: String,
@@ -501,8 +505,11 @@ impl Parameters {
             ),
             (self.activation_limit >= self.window, "activation_limit must be at least one window"),
             (self.head_slot >= self.window, "head_slot must be at least one window"),
-            (self.head_slot.times(3) <= self.stale_after, "head_slot must be at most a third of stale_after, so that agents receive a new head \
-                 before the previous one becomes stale"),
+            (
+                self.head_slot.times(3) <= self.stale_after,
+                "head_slot must be at most a third of stale_after, so that agents receive a new head \
+                 before the previous one becomes stale",
+            ),
             (self.longest_hold >= self.window, "longest_hold must be at least one window"),
             (self.series_limit > 0, "series_limit must not be zero"),
             (

@@ -504,13 +504,13 @@ pub struct ReportHeader {
 
 /// The tag byte that precedes [`ReportHeader::selection`] in an encoded report header. No encoded
 /// [`MissedSamples`] starts with this byte, so a header without that field keeps its rules 1 encoding.
-const SELECTION_MARK: u8 = 0xff;
+const SELECTION_TAG: u8 = 0xff;
 
 impl BorshSerialize for ReportHeader {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         (self.replica, self.window).serialize(writer)?;
         if let Some(selection) = self.selection {
-            (SELECTION_MARK, selection).serialize(writer)?;
+            (SELECTION_TAG, selection).serialize(writer)?;
         }
         (&self.missed, self.signed_at, self.body).serialize(writer)
     }
@@ -520,7 +520,7 @@ impl BorshDeserialize for ReportHeader {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let (replica, window, mut next): (_, _, u8) = BorshDeserialize::deserialize_reader(reader)?;
         let mut selection = None;
-        if next == SELECTION_MARK {
+        if next == SELECTION_TAG {
             selection = Some(Digest::deserialize_reader(reader)?);
             next = u8::deserialize_reader(reader)?;
         }

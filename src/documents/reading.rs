@@ -63,7 +63,7 @@ impl Genesis {
     /// Selects one policy's metric values from `readings`, which holds those of all policies. The value of
     /// the policy's main query comes first, followed by those of the other queries that its condition reads.
     #[must_use]
-    pub fn readings_of(&self, policy: usize, readings: &[IndicatorReading]) -> Vec<IndicatorReading> {
+    pub fn readings_for_policy(&self, policy: usize, readings: &[IndicatorReading]) -> Vec<IndicatorReading> {
         let further = |policy: &Policy| policy.condition.additional_indicators().len();
         let earlier = self.declarations().take_while(|(_, indices)| indices.start < policy);
         let earlier =
@@ -81,5 +81,14 @@ impl IndicatorReading {
     #[must_use]
     pub fn absent_after(&self, at: UnixMillis, milli_intervals: u32) -> Option<(UnixMillis, u128)> {
         self.detect_absence(at, milli_intervals)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Genesis {
+    #[must_use]
+    pub fn readings_of(&self, policy: usize, readings: &[IndicatorReading]) -> Vec<IndicatorReading> {
+        self.readings_for_policy(policy, readings)
     }
 }

@@ -255,7 +255,7 @@ mod tests {
     use crate::fixtures::{agent_key, receipt, signed_envelope};
     use quorate_types::{Digest, EnvelopeError, SecretKey};
 
-    fn signed_by_agent(document_type: &str, body: Vec<u8>) -> Vec<u8> {
+    fn agent_signed_envelope(document_type: &str, body: Vec<u8>) -> Vec<u8> {
         signed_envelope(document_type, body, &[agent_key()])
     }
 
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agents_receipt_verifies_and_reads_back() {
+    fn a_signed_receipt_verifies_and_parses_to_the_same_value() {
         for outcome in [
             ReceiptOutcome::Applied {},
             ReceiptOutcome::Noop {},
@@ -276,7 +276,7 @@ mod tests {
             ReceiptOutcome::Partial {},
         ] {
             let receipt = Receipt { outcome, ..receipt() };
-            let envelope = signed_by_agent(RECEIPT_TYPE, receipt.to_bytes());
+            let envelope = agent_signed_envelope(RECEIPT_TYPE, receipt.to_bytes());
             assert_eq!(verify(&envelope).map(|verified| verified.receipt().clone()), Ok(receipt));
             assert_eq!(
                 claimed_target(&envelope).map(|target| target.to_string()),
@@ -289,19 +289,19 @@ mod tests {
     fn lost_receipts_is_serialized_only_if_not_zero() {
         assert!(!String::from_utf8(receipt().to_bytes()).expect("JSON is UTF-8").contains("lost_receipts"));
         let reported = Receipt { lost_receipts: 3, ..receipt() };
-        let verified = verify(&signed_by_agent(RECEIPT_TYPE, reported.to_bytes()));
+        let verified = verify(&agent_signed_envelope(RECEIPT_TYPE, reported.to_bytes()));
         assert_eq!(verified.map(|verified| verified.receipt().clone()), Ok(reported));
     }
 
     #[test]
-    fn a_receipt_by_another_key_of_another_type_or_cluster_is_refused() {
-        let envelope = signed_by_agent(RECEIPT_TYPE, receipt().to_bytes());
+    fn a_receipt_with_the_wrong_key_type_or_cluster_is_refused() {
+        let envelope = agent_signed_envelope(RECEIPT_TYPE, receipt().to_bytes());
         let stranger = SecretKey::from_seed(&[8; 32]).public();
         assert!(matches!(
             VerifiedReceipt::verify(&envelope, &stranger, receipt().cluster),
             Err(ReceiptError::Envelope(EnvelopeError::UnknownKey(_)))
         ));
-        let other_type = signed_by_agent("application/vnd.quorate.plan.v1+json", receipt().to_bytes());
+        let other_type = agent_signed_envelope("application/vnd.quorate.plan.v1+json", receipt().to_bytes());
         assert!(matches!(verify(&other_type), Err(ReceiptError::Envelope(EnvelopeError::WrongType { .. }))));
         assert!(matches!(
             VerifiedReceipt::verify(&envelope, &agent_key().public(), Digest::of(b"other")),
@@ -315,7 +315,7 @@ mod tests {
         let of_any =
             VerifiedReceipt::verify_with_any_key(&two, [&agent_key().public(), &stranger], receipt().cluster);
         assert_eq!(of_any, Err(ReceiptError::Signatures(2)));
-        let later = signed_by_agent(RECEIPT_TYPE, Receipt { v: 2, ..receipt() }.to_bytes());
+        let later = agent_signed_envelope(RECEIPT_TYPE, Receipt { v: 2, ..receipt() }.to_bytes());
         assert!(matches!(verify(&later), Err(ReceiptError::Body(_))));
     }
 
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn non_strict_states_and_outcomes_are_rejected_even_if_signed() {
+    fn a_receipt_with_a_malformed_state_or_outcome_is_rejected_even_if_signed() {
         let body = String::from_utf8(receipt().to_bytes()).expect("JSON is UTF-8");
         let cases = [
             (r#"{"kind":"paused"}"#, r#"{"kind":"paused","slots":3}"#),
@@ -352,14 +352,14 @@ mod tests {
         for (from, to) in cases {
             let changed = body.replace(from, to);
             assert_ne!(changed, body, "{from} does not occur");
-            let verdict = verify(&signed_by_agent(RECEIPT_TYPE, changed.into_bytes()));
+            let verdict = verify(&agent_signed_envelope(RECEIPT_TYPE, changed.into_bytes()));
             assert!(matches!(verdict, Err(ReceiptError::Body(_))), "{to}: {verdict:?}");
         }
     }
 
     #[test]
     fn changing_any_byte_invalidates_a_receipt() {
-        let envelope = signed_by_agent(RECEIPT_TYPE, receipt().to_bytes());
+        let envelope = agent_signed_envelope(RECEIPT_TYPE, receipt().to_bytes());
         for index in 0..envelope.len() {
             for flip in [1, 0x20, 0x80] {
                 let mut changed = envelope.clone();

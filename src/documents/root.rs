@@ -133,10 +133,10 @@ impl Root {
     /// Returns [`RootError`] if the key is not an owner's, or if `earlier` is for a different root or has an
     /// invalid signature.
     pub fn sign(&self, earlier: Option<&Envelope>, key: &SecretKey) -> Result<Envelope, RootError> {
-        self.sign_as_one_of(&self.validate_first_root()?, earlier, key)
+        self.sign_if_owner(&self.validate_first_root()?, earlier, key)
     }
 
-    fn sign_as_one_of(
+    fn sign_if_owner(
         &self,
         owners: &[PublicKey],
         earlier: Option<&Envelope>,

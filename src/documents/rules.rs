@@ -317,7 +317,7 @@ mod tests {
     use super::Rules;
 
     #[test]
-    fn rules_1_have_no_capability_and_later_rules_keep_those_of_earlier_ones() {
+    fn rules_1_enable_no_optional_feature_and_later_rules_keep_all_earlier_features() {
         let count = |rules: Rules| rules.capabilities().iter().filter(|(_, has)| *has).count();
         assert_eq!(count(Rules::One), 0);
         assert_eq!(count(Rules::Two), 35, "rules 2 are released");
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unnumbered_encoding_is_read_as_rules_1_from_its_first_byte() {
+    fn data_without_a_version_prefix_is_decoded_as_rules_1_and_loses_no_bytes() {
         let bytes = borsh::to_vec(&(Rules::One, 10_000_u64, 7_u8)).expect("in memory");
         assert_eq!(bytes.len(), 9, "rules 1 write no number");
         let mut reader = bytes.as_slice();

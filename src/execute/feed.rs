@@ -397,7 +397,7 @@ mod tests {
         RestoredDocuments, estimate_bytes,
     };
     use quorate_documents::{
-        fixtures::{certified_head, certified_plan, head, head_of, plan, target, verified_root},
+        fixtures::{certified_head, certified_plan, head, head_listing_plan, plan, target, verified_root},
         head::Mode,
         plan::Plan,
     };
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn plans_are_served_in_order_and_only_those_above_a_number() {
+    fn only_plans_above_the_requested_sequence_number_are_served_in_order() {
         let mut feed = feed();
         for seq in [3, 7, 9] {
             assert!(feed.log_plan(certified_plan(&Plan { seq: CycleNumber::new(seq), ..plan() })));
@@ -445,7 +445,7 @@ mod tests {
         }
     }
 
-    fn plan_of(target: &TargetId, seq: u64) -> Plan {
+    fn plan_for_target(target: &TargetId, seq: u64) -> Plan {
         Plan { target: target.clone(), seq: CycleNumber::new(seq), ..plan() }
     }
 
@@ -456,15 +456,15 @@ mod tests {
     /// Returns a `Feed` for three targets, with a memory budget that has space for two superseded plans.
     fn small_feed() -> (Feed, [TargetId; 3]) {
         let targets = ["a", "b", "c"].map(|name| TargetId::new(name).expect("a valid name"));
-        let budget_bytes = 2 * estimate_bytes(&certified_plan(&plan_of(&targets[0], 10)));
+        let budget_bytes = 2 * estimate_bytes(&certified_plan(&plan_for_target(&targets[0], 10)));
         (Feed { budget_bytes, ..Feed::new(verified_root(), targets.clone()) }, targets)
     }
 
     #[test]
-    fn all_targets_share_one_budget_and_the_plan_superseded_first_is_evicted_first() {
+    fn all_targets_share_one_memory_budget_and_the_plan_superseded_first_is_evicted_first() {
         let (mut feed, [a, b, c]) = small_feed();
         for (target, seq) in [(&a, 10), (&b, 11), (&b, 12), (&c, 13), (&c, 14), (&a, 15)] {
-            assert!(feed.log_plan(certified_plan(&plan_of(target, seq))));
+            assert!(feed.log_plan(certified_plan(&plan_for_target(target, seq))));
             assert!(feed.bytes <= feed.budget_bytes);
         }
         assert_eq!(
@@ -477,7 +477,7 @@ mod tests {
     fn bundles_count_towards_the_budget_and_the_newest_documents_always_stay() {
         let (mut feed, [a, ..]) = small_feed();
         for seq in [10, 11] {
-            feed.log_plan(certified_plan(&plan_of(&a, seq)));
+            feed.log_plan(certified_plan(&plan_for_target(&a, seq)));
         }
         let bundles = [1, 2].map(|byte| vec![byte; feed.budget_bytes + 1]);
         bundles.iter().for_each(|bundle| feed.keep_bundle(bundle.as_slice().into()));
@@ -488,26 +488,26 @@ mod tests {
     #[test]
     fn the_plan_that_the_served_head_names_is_not_evicted() {
         let mut feed = Feed { budget_bytes: 0, ..feed() };
-        let plans = [10, 11, 12].map(|seq| plan_of(&target(), seq));
+        let plans = [10, 11, 12].map(|seq| plan_for_target(&target(), seq));
         feed.log_plan(certified_plan(&plans[0]));
-        feed.publish_head(certified_head(&head_of(1, Mode::Act, &plans[0])));
+        feed.publish_head(certified_head(&head_listing_plan(1, Mode::Act, &plans[0])));
         plans[1..].iter().for_each(|plan| assert!(feed.log_plan(certified_plan(plan))));
         assert_eq!(plan_numbers_after(&feed, 9), [10, 12]);
-        let newer = certified_head(&head_of(2, Mode::Act, &plans[2]));
+        let newer = certified_head(&head_listing_plan(2, Mode::Act, &plans[2]));
         feed.publish_head(newer.clone());
         assert_eq!((plan_numbers_after(&feed, 9), feed.bytes), (vec![12], estimate_bytes(&newer)));
     }
 
     #[test]
-    fn a_removed_target_leaves_nothing_behind() {
+    fn removing_a_target_drops_all_of_its_plans() {
         let (mut feed, [a, b, _]) = small_feed();
         for (target, seq) in [(&a, 10), (&a, 11), (&b, 12)] {
-            feed.log_plan(certified_plan(&plan_of(target, seq)));
+            feed.log_plan(certified_plan(&plan_for_target(target, seq)));
         }
         feed.set_targets([b.clone()].into());
         assert_eq!((feed.plans.len(), feed.evictable.len(), feed.bytes), (1, 0, 0));
         assert_eq!(stored_plan_numbers(&feed, &b), [12]);
-        assert!(!feed.log_plan(certified_plan(&plan_of(&a, 13))));
+        assert!(!feed.log_plan(certified_plan(&plan_for_target(&a, 13))));
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! Invariant: documents pass here exactly if they would pass AGENT-1 and AGENT-7, apart from the checks
 //! against the current time.
 
-use crate::agent::{check_time_order, entry_of, is_within_limits};
+use crate::agent::{check_time_order, find_head_entry, is_within_limits};
 use quorate_documents::{
     certified::{CertificateError, Certified},
     head::Head,
@@ -86,8 +86,8 @@ pub fn verify_by(
         .map_err(DocumentsRefusal::Head)?;
     if let Some(head) = &head {
         let target = &document.target;
-        let entry =
-            entry_of(head.document(), target).ok_or_else(|| DocumentsRefusal::NotNamed(target.clone()))?;
+        let entry = find_head_entry(head.document(), target)
+            .ok_or_else(|| DocumentsRefusal::NotNamed(target.clone()))?;
         if entry.seq != document.seq || entry.plan != plan.digest() {
             return Err(DocumentsRefusal::OtherPlan(target.clone()));
         }

@@ -353,7 +353,7 @@ impl VerifiedEvidence {
             about: self.slot.to_string(),
             digest: self.digest,
             statements: statements.iter().map(Base64Statement::encode).collect(),
-            certificates: base64().encode(certificates),
+            certificates: base64_engine().encode(certificates),
         }
     }
 }
@@ -389,7 +389,10 @@ struct Base64Statement {
 impl Base64Statement {
     fn encode(statement: &SignedStatement) -> Self {
         let SignedStatement { bytes, signature } = statement;
-        Self { statement: base64().encode(bytes), signature: base64().encode(signature.as_bytes()) }
+        Self {
+            statement: base64_engine().encode(bytes),
+            signature: base64_engine().encode(signature.as_bytes()),
+        }
     }
 
     fn decode(&self) -> Result<SignedStatement, EvidenceError> {
@@ -414,7 +417,8 @@ impl EvidenceDocument {
                 Ok(Evidence::InvalidCertificate { offender, proposal: proposal.decode()?, certificates })
             }
             _ => Err(EvidenceError::Malformed(
-                "evidence must contain either two signed statements, or one statement with certificates".to_owned(),
+                "evidence must contain either two signed statements, or one statement with certificates"
+                    .to_owned(),
             )),
         }
     }
@@ -609,7 +613,7 @@ fn require_invalid_certificate(
     let Some(signatures) = signatures_to_verify(certificates, committee)? else { return Ok(()) };
     let (first, most) = index.map_or((0, usize::MAX), |index| (usize::from(index), 1));
     let mut looked_at = signatures.iter().skip(first).take(most);
-    if looked_at.all(|signed| signed.verifies(committee)) {
+    if looked_at.all(|signed| signed.is_valid_signature(committee)) {
         return Err(EvidenceError::CertificatesVerify);
     }
     Ok(())
@@ -624,7 +628,7 @@ fn require_invalid_certificate(
 pub fn first_invalid_signature(evidence: &Evidence, committee: &Committee) -> Option<u16> {
     let Evidence::InvalidCertificate { certificates, .. } = evidence else { return None };
     let Some(signatures) = signatures_to_verify(certificates, committee).ok()? else { return Some(0) };
-    let index = signatures.iter().position(|signed| !signed.verifies(committee))?;
+    let index = signatures.iter().position(|signed| !signed.is_valid_signature(committee))?;
     u16::try_from(index).ok()
 }
 
@@ -654,7 +658,7 @@ struct ClaimedSignature {
 }
 
 impl ClaimedSignature {
-    fn verifies(&self, committee: &Committee) -> bool {
+    fn is_valid_signature(&self, committee: &Committee) -> bool {
         let SignedStatement { bytes, signature } = &self.statement;
         committee.key(self.signer).is_some_and(|key| key.verify(bytes, signature).is_ok())
     }
@@ -818,12 +822,12 @@ const fn check_size(what: &'static str, got: usize, most: usize) -> Result<(), E
     if got > most { Err(EvidenceError::TooLarge { what, got, most }) } else { Ok(()) }
 }
 
-const fn base64() -> &'static base64::engine::GeneralPurpose {
+const fn base64_engine() -> &'static base64::engine::GeneralPurpose {
     &base64::engine::general_purpose::STANDARD
 }
 
 fn decode_base64(field: &str, text: &str) -> Result<Vec<u8>, EvidenceError> {
-    base64().decode(text).map_err(|error| EvidenceError::Malformed(format!("{field}: {error}")))
+    base64_engine().decode(text).map_err(|error| EvidenceError::Malformed(format!("{field}: {error}")))
 }
 
 /// Aliases for names from earlier releases.

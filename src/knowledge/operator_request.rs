@@ -473,11 +473,11 @@ mod tests {
     };
     use crate::operator_request::policy_list::PolicyList;
     use quorate_documents::fixtures::{
-        committee, finding_policy, operator_keys, owner_keys, signed_envelope, target, verified_root,
+        committee, operator_keys, owner_keys, policy_without_action, signed_envelope, target, verified_root,
     };
     use quorate_types::{Digest, EnvelopeError, Epoch, SecretKey, UnixMillis};
 
-    fn stop() -> OperatorRequest {
+    fn stop_request() -> OperatorRequest {
         OperatorRequest {
             v: 1,
             cluster: committee().cluster(),
@@ -513,7 +513,7 @@ mod tests {
         let keyid = Digest::of(key.as_bytes());
         let bind = |replaces| OperatorAction::BindAgent { target: target(), ed25519: key, replaces };
         for request in [
-            stop().request,
+            stop_request().request,
             OperatorAction::Stop { targets: TargetSelection::All(AllTargets::All), mode: StopMode::Revoked },
             resume(),
             bind(None),
@@ -521,7 +521,7 @@ mod tests {
             OperatorAction::UnbindAgent { target: target(), keyid },
             OperatorAction::ChangePolicies {
                 in_force: Digest::of(b"those in force"),
-                policies: PolicyList::from_difference(&[], &[finding_policy("one")]),
+                policies: PolicyList::from_difference(&[], &[policy_without_action("one")]),
                 targets: None,
                 sources: None,
                 times: None,
@@ -530,7 +530,7 @@ mod tests {
             OperatorAction::Approve { target: target(), plan: Digest::of(b"plan") },
             OperatorAction::Reject { target: target(), plan: Digest::of(b"plan") },
         ] {
-            let request = OperatorRequest { request, ..stop() };
+            let request = OperatorRequest { request, ..stop_request() };
             let verified = verify(&request.sign(&operator_keys()[1]).to_json()).expect("it is signed");
             assert_eq!(verified.request(), &request);
             assert_eq!(verified.operator().name, "bea");
@@ -541,23 +541,27 @@ mod tests {
     #[test]
     fn a_request_needs_one_operator_signature_and_the_right_type_cluster_and_epoch() {
         let operator = &operator_keys()[..1];
-        let mut cluster = stop();
+        let mut cluster = stop_request();
         cluster.cluster = Digest::of(b"other");
-        let epoch = OperatorRequest { epoch: Epoch::new(2), ..stop() };
-        type Expected = fn(&OperatorRequestError) -> bool;
-        let cases: [(&str, Vec<u8>, Expected); 7] = [
-            ("signed by an owner", signed_request(&stop(), &owner_keys()[..1]), |error| {
+        let epoch = OperatorRequest { epoch: Epoch::new(2), ..stop_request() };
+        type ErrorMatcher = fn(&OperatorRequestError) -> bool;
+        let cases: [(&str, Vec<u8>, ErrorMatcher); 7] = [
+            ("signed by an owner", signed_request(&stop_request(), &owner_keys()[..1]), |error| {
                 matches!(error, OperatorRequestError::Envelope(EnvelopeError::UnknownKey(_)))
             }),
-            ("unsigned", signed_request(&stop(), &[]), |error| {
+            ("unsigned", signed_request(&stop_request(), &[]), |error| {
                 matches!(error, OperatorRequestError::Envelope(EnvelopeError::TooFewSignatures { .. }))
             }),
-            ("signed by two operators", signed_request(&stop(), &operator_keys()[..2]), |error| {
+            ("signed by two operators", signed_request(&stop_request(), &operator_keys()[..2]), |error| {
                 *error == OperatorRequestError::Signatures(2)
             }),
             (
                 "a receipt",
-                signed_envelope("application/vnd.quorate.receipt.v1+json", stop().to_bytes(), operator),
+                signed_envelope(
+                    "application/vnd.quorate.receipt.v1+json",
+                    stop_request().to_bytes(),
+                    operator,
+                ),
                 |error| matches!(error, OperatorRequestError::Envelope(EnvelopeError::WrongType { .. })),
             ),
             ("wrong cluster", signed_request(&cluster, operator), |error| {
@@ -566,9 +570,11 @@ mod tests {
             ("wrong epoch", signed_request(&epoch, operator), |error| {
                 matches!(error, OperatorRequestError::WrongEpoch { .. })
             }),
-            ("another version", signed_request(&OperatorRequest { v: 2, ..stop() }, operator), |error| {
-                matches!(error, OperatorRequestError::Body(_))
-            }),
+            (
+                "another version",
+                signed_request(&OperatorRequest { v: 2, ..stop_request() }, operator),
+                |error| matches!(error, OperatorRequestError::Body(_)),
+            ),
         ];
         for (what, envelope, expected) in cases {
             let error = verify(&envelope).expect_err(what);
@@ -578,7 +584,7 @@ mod tests {
 
     #[test]
     fn malformed_requests_are_refused_even_if_signed() {
-        let body = String::from_utf8(stop().to_bytes()).expect("JSON is UTF-8");
+        let body = String::from_utf8(stop_request().to_bytes()).expect("JSON is UTF-8");
         let cases = [
             (r#""targets":["extract_pool"]"#, r#""targets":[]"#),
             (r#""targets":["extract_pool"]"#, r#""targets":["extract_pool","extract_pool"]"#),
@@ -603,8 +609,8 @@ mod tests {
     }
 
     #[test]
-    fn a_resume_with_a_malformed_seen_field_is_refused_even_if_signed() {
-        let request = OperatorRequest { request: resume(), ..stop() };
+    fn a_resume_request_with_a_malformed_list_of_stops_is_refused_even_if_signed() {
+        let request = OperatorRequest { request: resume(), ..stop_request() };
         let body = String::from_utf8(request.to_bytes()).expect("JSON is UTF-8");
         let start = body.find(r#","seen":"#).expect("the body has a seen field");
         let (before, seen) = body.split_at(start);
@@ -635,7 +641,7 @@ mod tests {
 
     #[test]
     fn changing_any_byte_of_a_request_fails_verification() {
-        let envelope = stop().sign(&operator_keys()[0]).to_json();
+        let envelope = stop_request().sign(&operator_keys()[0]).to_json();
         for index in 0..envelope.len() {
             for flip in [1, 0x20, 0x80] {
                 let mut changed = envelope.clone();

@@ -23,7 +23,7 @@ use quorate_types::UnixMillis;
 const MAX_EARLIER_ACCESSES: usize = 16;
 
 /// The end time used for an access that has not ended.
-pub(crate) const NEVER: UnixMillis = UnixMillis::new(u64::MAX);
+pub(crate) const NOT_ENDED: UnixMillis = UnixMillis::new(u64::MAX);
 
 pub(crate) struct DatasetAccess<'a> {
     pub(crate) run: &'a LineageRun,
@@ -94,7 +94,7 @@ impl<'a> DatasetAccess<'a> {
             run,
             spelling: mentions.iter().map(|mention| mention.spelling).min()?,
             from: run.observed_range()?.0,
-            to: run.end().map_or(NEVER, |(at, _)| at),
+            to: run.end().map_or(NOT_ENDED, |(at, _)| at),
             effect,
             read_version: read.map(|(_, version)| version.as_str()),
             written_version: written.map(|(_, version)| version.as_str()),
@@ -151,7 +151,7 @@ pub(crate) fn accesses_by_dataset<'a>(
                 .extend(DatasetAccess::from_mentions(runs, run, script, &mentions));
         }
     }
-    record_name_flaws(&spellings, runs.uses_rules_3(), flaws);
+    record_naming_problems(&spellings, runs.uses_rules_3(), flaws);
     for accesses in all.values_mut() {
         // A task and its Spark job name the same output. The job's information is more precise, so the task's
         // access is dropped.
@@ -181,7 +181,7 @@ fn symlink_targets(runs: &Runs) -> BTreeMap<&Dataset, &Dataset> {
         .collect()
 }
 
-fn record_name_flaws(
+fn record_naming_problems(
     spellings: &BTreeMap<&Dataset, BTreeSet<NameHash>>,
     uses_rules_3: bool,
     flaws: &mut Flaws,
@@ -198,7 +198,7 @@ fn record_name_flaws(
         // Try the full name, then the name without its database, then without its schema.
         let shorter =
             std::iter::successors(Some(dataset.name.as_str()), |name| Some(name.split_once('.')?.1)).take(3);
-        let directories = names::directories(dataset).filter(|_| uses_rules_3);
+        let directories = names::parent_directories(dataset).filter(|_| uses_rules_3);
         let mut similar = shorter.chain(directories).filter_map(|name| folded.get(&key(dataset, name)));
         if let Some(other) = similar.find(|other| *other != dataset) {
             flaws.note(Flaw::SimilarNames, format_args!("{} and {other}", dataset.name));

@@ -15,10 +15,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    event::{Dataset, EventContent, LineageEvent, PoolSnapshot, SlotClaim},
+    event::{Dataset, EventContent, LineageEvent, PoolSlotUsage, PoolSnapshot},
     hazard::{Confidence, Hazard, HazardKind, HazardRun},
     rows::NameHash,
-    run::{GRACE, LineageRun, RunEnding, Runs},
+    run::{LineageRun, RunEnding, Runs, WORKFLOW_END_GRACE},
 };
 use quorate_types::{Millis, UnixMillis};
 
@@ -43,7 +43,7 @@ fn enclosing_names(job: &str) -> impl Iterator<Item = &str> {
 
 struct WaitNode<'a> {
     pool: &'a PoolSnapshot,
-    claim: &'a SlotClaim,
+    claim: &'a PoolSlotUsage,
     /// The sensor's run, or `None` for a task that waits for a slot.
     sensor: Option<&'a LineageRun>,
     waits_for: BTreeSet<usize>,
@@ -51,7 +51,7 @@ struct WaitNode<'a> {
 
 /// Returns one deadlock hazard for each pool that has a task that can never start or finish, according to a
 /// snapshot of a workflow engine's pools.
-pub(crate) fn find_in_pools(asked: &LineageEvent, sensors: &[&LineageRun]) -> Vec<Hazard> {
+pub(crate) fn find_deadlocks_in_pools(asked: &LineageEvent, sensors: &[&LineageRun]) -> Vec<Hazard> {
     let EventContent::Pools(pools) = &asked.content else { return Vec::new() };
     let nodes = build_wait_graph(asked, pools, sensors);
     let stuck = find_stuck_tasks(&nodes);
@@ -169,9 +169,9 @@ fn build_hazard(
                 claim.slots,
                 awaited_jobs(sensor).join(", ")
             );
-            hazard.add(sensor.start().unwrap_or(asked.at()), &sensor.name, what);
+            hazard.add_timeline_entry(sensor.start().unwrap_or(asked.at()), &sensor.name, what);
         } else {
-            hazard.add(
+            hazard.add_timeline_entry(
                 asked.at(),
                 HazardRun { job: claim.job.clone(), run_id: None },
                 format!("waits for a slot in pool {name}"),
@@ -182,7 +182,7 @@ fn build_hazard(
 }
 
 /// Infers past deadlocks from the timing of runs, without pool snapshots (CIRCLE-4).
-pub(crate) fn infer_from_timing(runs: &Runs, sensors: &[&LineageRun]) -> Vec<Hazard> {
+pub(crate) fn infer_deadlocks_from_timing(runs: &Runs, sensors: &[&LineageRun]) -> Vec<Hazard> {
     let mut gave_up: BTreeMap<(&str, &str, UnixMillis), Vec<&LineageRun>> = BTreeMap::new();
     for sensor in sensors {
         if let Some((at, RunEnding::Failed)) = sensor.end() {
@@ -201,7 +201,7 @@ pub(crate) fn infer_from_timing(runs: &Runs, sensors: &[&LineageRun]) -> Vec<Haz
         let lately =
             |job| gave_up.range((namespace, job, start.minus(SLOT_HANDOVER_TIME))..=(namespace, job, start));
         let held_up = |sensor: &&LineageRun| {
-            sensor.start().is_some_and(|since| since.max(ready).plus(GRACE) <= start)
+            sensor.start().is_some_and(|since| since.max(ready).plus(WORKFLOW_END_GRACE) <= start)
                 && sensor.facts.pool == task.facts.pool
         };
         let sensors =
@@ -213,15 +213,15 @@ pub(crate) fn infer_from_timing(runs: &Runs, sensors: &[&LineageRun]) -> Vec<Haz
         let pool = Dataset { namespace: namespace.to_owned(), name };
         let mut hazard = Hazard::new(HazardKind::WaitingCircle, Confidence::Observed, pool, remedy);
         for sensor in sensors {
-            hazard.add(
+            hazard.add_timeline_entry(
                 sensor.start()?,
                 &sensor.name,
                 format!("starts, and waits for {}", awaited_jobs(sensor).join(", ")),
             );
-            hazard.add(sensor.end()?.0, &sensor.name, "fails, which frees its slot");
+            hazard.add_timeline_entry(sensor.end()?.0, &sensor.name, "fails, which frees its slot");
         }
-        hazard.add(ready, &task.name, "is ready");
-        hazard.add(start, &task.name, "starts");
+        hazard.add_timeline_entry(ready, &task.name, "is ready");
+        hazard.add_timeline_entry(start, &task.name, "starts");
         hazard.notes.push("inferred from timing: no event shows how full the pool was".to_owned());
         Some(hazard)
     };

@@ -9,7 +9,8 @@ use crate::{
     Version,
     event::{
         AirflowTask, Dataset, DatasetMention, EventContent, Exclusion, LineageEvent, MAX_LISTED,
-        NANOS_PER_MILLI, PoolSnapshot, RunFacts, RunName, RunPhase, SlotClaim, StepOperation, encoded_size,
+        NANOS_PER_MILLI, PoolSlotUsage, PoolSnapshot, RunMetadata, RunName, RunPhase, StepOperation,
+        encoded_size,
     },
     json::Json,
     lost::placeholder_content,
@@ -45,8 +46,10 @@ pub enum BadBody {
     #[error("the body is not valid UTF-8")]
     NotText,
     /// The body has too many events, or its decoded events are too large.
-    #[error("the body has more than {MAX_EVENTS} events, or its decoded events exceed 32 MiB; split it into \
-         smaller requests")]
+    #[error(
+        "the body has more than {MAX_EVENTS} events, or its decoded events exceed 32 MiB; split it into \
+         smaller requests"
+    )]
     TooMany,
 }
 
@@ -165,7 +168,7 @@ struct EventFields<'a> {
 
 impl<'a> EventFields<'a> {
     fn from_json(json: Json<'a>) -> Self {
-        const NAMES: [&str; 10] = [
+        const FIELD_NAMES: [&str; 10] = [
             "event",
             "received",
             "eventTime",
@@ -177,9 +180,9 @@ impl<'a> EventFields<'a> {
             "resource",
             "sequence",
         ];
-        let outer @ [wrapped, received, ..] = json.fields(NAMES);
+        let outer @ [wrapped, received, ..] = json.fields(FIELD_NAMES);
         let [_, _, time, kind, run, job, inputs, outputs, resource, sequence] =
-            if wrapped.is_object() { wrapped.fields(NAMES) } else { outer };
+            if wrapped.is_object() { wrapped.fields(FIELD_NAMES) } else { outer };
         Self { received, time, kind, run, job, inputs, outputs, resource, sequence }
     }
 }
@@ -197,7 +200,7 @@ fn build_placeholder(fields: EventFields<'_>, version: Version) -> Option<Lineag
         let Some(items) = side.items(MAX_EVENTS) else { return Some(LineageEvent::gap()) };
         let valid = items
             .into_iter()
-            .filter_map(|json| decode_mentions(json, write, RunPhase::Running, version).ok());
+            .filter_map(|json| decode_dataset_mentions(json, write, RunPhase::Running, version).ok());
         named.extend(valid.flatten().map(|mention| (mention.dataset.clone(), mention)));
     }
     if named.len() > 2 * MAX_LISTED {
@@ -218,12 +221,15 @@ fn build_placeholder(fields: EventFields<'_>, version: Version) -> Option<Lineag
     let phase =
         if ["COMPLETE", "FAIL", "ABORT"].contains(&kind.as_str()) { RunPhase::Fail } else { RunPhase::Other };
     let script = fields.job.field("facets").field("sql").is_object().then(SqlEffects::empty);
-    let facts = RunFacts { mentions, script, ..decode_graph_facts(facets).unwrap_or_default() };
+    let facts = RunMetadata { mentions, script, ..decode_task_graph_facets(facets).unwrap_or_default() };
     let content = match decode_name(fields.resource, "") {
         Ok(resource) => EventContent::Step(StepOperation::Read, resource),
         Err(_) => placeholder_content(phase, facts),
     };
-    Some(LineageEvent::placeholder(RunName { key: NameHash::exact(&id), id, namespace, job }, content))
+    Some(LineageEvent::placeholder(
+        RunName { key: NameHash::case_sensitive(&id), id, namespace, job },
+        content,
+    ))
 }
 
 struct Decoder {
@@ -248,7 +254,7 @@ impl Decoder {
         let [sql, job_type] = job_facets.fields(["sql", "jobType"]);
         let step = |operation| Ok(EventContent::Step(operation, decode_name(resource, "a resource")?));
         let mut phase = |phase| {
-            let mut facts = decode_graph_facts(run_facets)?;
+            let mut facts = decode_task_graph_facets(run_facets)?;
             (facts.mentions, facts.script) =
                 self.decode_accesses(phase, [run_facets, sql, job_type, inputs, outputs])?;
             Ok(EventContent::Run(phase, Box::new(facts)))
@@ -277,7 +283,7 @@ impl Decoder {
         Ok(Some(LineageEvent {
             nanos,
             sequence: sequence.integer_part().unwrap_or(0),
-            run: RunName { key: NameHash::exact(&id), id, namespace, job },
+            run: RunName { key: NameHash::case_sensitive(&id), id, namespace, job },
             content,
             exclusion,
             is_from_dbt: job_type.field("integration").uppercase_text() == "DBT",
@@ -303,7 +309,7 @@ impl Decoder {
         let all = outputs.chain(decode_list(inputs, "inputs")?.into_iter().map(|json| (json, None)));
         let mentions = all
             .filter(|(json, _)| json.is_object())
-            .map(|(json, write)| decode_mentions(json, write, phase, version));
+            .map(|(json, write)| decode_dataset_mentions(json, write, phase, version));
         let mentions = mentions.collect::<Result<Vec<_>, _>>()?.concat();
         let [query, dialect] = sql.fields(["query", "dialect"]);
         let script = query.text().map(|mut query| {
@@ -315,7 +321,7 @@ impl Decoder {
                 query.insert_str(0, "BEGIN;");
             }
             let names: Vec<&str> = mentions.iter().map(|mention| mention.dataset.name.as_str()).collect();
-            SqlEffects::read(
+            SqlEffects::parse_sql(
                 &query,
                 dialect.text().as_deref().or(scheme).unwrap_or_default(),
                 &names,
@@ -343,10 +349,11 @@ fn decode_list<'a>(json: Json<'a>, what: &'static str) -> Result<Vec<Json<'a>>, 
     json.items(MAX_LISTED).ok_or(BadEvent::List(what))
 }
 
-fn decode_graph_facts(facets: Json<'_>) -> Result<RunFacts, BadEvent> {
+fn decode_task_graph_facets(facets: Json<'_>) -> Result<RunMetadata, BadEvent> {
     let [parent, old_parent, dependencies, airflow] =
         facets.fields(["parent", "parentRun", "jobDependencies", "airflow"]);
-    let run_of = |json: Json<'_>| json.field("run").field("runId").text().map(|id| NameHash::exact(&id));
+    let run_of =
+        |json: Json<'_>| json.field("run").field("runId").text().map(|id| NameHash::case_sensitive(&id));
     let ordered = |json| -> Result<Vec<NameHash>, BadEvent> {
         let waits = |it: &Json<'_>| {
             ["", "FINISH_TO_START"].contains(&it.field("sequence_trigger_rule").uppercase_text().as_str())
@@ -354,11 +361,11 @@ fn decode_graph_facts(facets: Json<'_>) -> Result<RunFacts, BadEvent> {
         Ok(decode_list(json, "job dependencies")?.into_iter().filter(waits).filter_map(run_of).collect())
     };
     let [upstream, downstream, rule] = dependencies.fields(["upstream", "downstream", "trigger_rule"]);
-    let mut facts = RunFacts {
+    let mut facts = RunMetadata {
         parent: run_of(parent).or_else(|| run_of(old_parent)),
-        after: if waits_for_all(rule) { ordered(upstream)? } else { Vec::new() },
+        after: if waits_for_all_upstream_tasks(rule) { ordered(upstream)? } else { Vec::new() },
         before: ordered(downstream)?,
-        ..RunFacts::default()
+        ..RunMetadata::default()
     };
 
     let [task, instance] = airflow.fields(["task", "taskInstance"]);
@@ -381,10 +388,10 @@ fn decode_graph_facts(facets: Json<'_>) -> Result<RunFacts, BadEvent> {
             |tasks| tasks.iter().map(|task| format!("{dag}.{task}")).collect(),
         )
     });
-    let upstream = if waits_for_all(rule) { task_ids(upstream) } else { Vec::new() };
+    let upstream = if waits_for_all_upstream_tasks(rule) { task_ids(upstream) } else { Vec::new() };
     facts.task = id.text().map(|id| AirflowTask {
-        id: NameHash::exact(&id),
-        upstream: upstream.iter().map(|id| NameHash::exact(id)).collect(),
+        id: NameHash::case_sensitive(&id),
+        upstream: upstream.iter().map(|id| NameHash::case_sensitive(id)).collect(),
         map_index: map_index.integer_part(),
         attempt: attempt.integer_part(),
         awaits: awaits.unwrap_or_default(),
@@ -394,7 +401,7 @@ fn decode_graph_facts(facets: Json<'_>) -> Result<RunFacts, BadEvent> {
 
 /// Returns whether an Airflow trigger rule makes a task wait for all its upstream tasks. With any other
 /// trigger rule, the task may run concurrently with them.
-fn waits_for_all(rule: Json<'_>) -> bool {
+fn waits_for_all_upstream_tasks(rule: Json<'_>) -> bool {
     let rule = rule.uppercase_text();
     !rule.starts_with("ONE_") && rule != "ALWAYS"
 }
@@ -411,7 +418,7 @@ fn task_ids(json: Json<'_>) -> Vec<String> {
 /// Decodes one input or output of an OpenLineage event. If it is a partition of a directory, and a `symlinks`
 /// facet links that directory to a table, two entries are returned: one for the table and one for the
 /// directory.
-fn decode_mentions(
+fn decode_dataset_mentions(
     json: Json<'_>,
     write: Option<Write>,
     phase: RunPhase,
@@ -475,7 +482,7 @@ fn decode_canonical_name(
         (decode_name(namespace, "a data set's namespace")?, decode_name(table, "a data set's name")?);
     Ok((
         names::canonicalize_name(&namespace, &table, version),
-        NameHash::exact(&format!("{namespace} {table}")),
+        NameHash::case_sensitive(&format!("{namespace} {table}")),
     ))
 }
 
@@ -486,7 +493,7 @@ fn decode_pools(json: Json<'_>) -> Result<Vec<PoolSnapshot>, BadEvent> {
         let [job, slots, downstream] = json.fields(["job", "slots", "downstream"]);
         let downstream =
             decode_list(downstream, "downstream jobs")?.into_iter().filter_map(Json::text).collect();
-        Ok(SlotClaim {
+        Ok(PoolSlotUsage {
             job: decode_name(job, "the name of each job in a pool")?,
             slots: count(slots).unwrap_or(1),
             downstream,

@@ -78,7 +78,7 @@ impl fmt::Display for RunName {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) enum EventContent {
-    Run(RunPhase, Box<RunFacts>),
+    Run(RunPhase, Box<RunMetadata>),
     /// An operation that a program performed on a named resource.
     Step(StepOperation, String),
     /// A snapshot of an engine's pools, from its API.
@@ -107,7 +107,7 @@ pub(crate) enum StepOperation {
 
 /// The metadata of a run, collected from its events. Each event may supply only a part.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(crate) struct RunFacts {
+pub(crate) struct RunMetadata {
     pub(crate) parent: Option<NameHash>,
     /// The runs that end before this run starts. The opposite relation is in the field `before`, which lists
     /// the runs that start after this run ends.
@@ -119,7 +119,7 @@ pub(crate) struct RunFacts {
     pub(crate) script: Option<SqlEffects>,
 }
 
-impl RunFacts {
+impl RunMetadata {
     /// Merges the metadata of another event. The result does not depend on the order or repetition of events.
     pub(crate) fn merge(&mut self, other: Self) {
         self.parent = self.parent.max(other.parent);
@@ -197,14 +197,14 @@ pub(crate) struct DatasetMention {
 pub(crate) struct PoolSnapshot {
     pub(crate) name: String,
     pub(crate) slots: u32,
-    pub(crate) running: Vec<SlotClaim>,
-    pub(crate) waiting: Vec<SlotClaim>,
+    pub(crate) running: Vec<PoolSlotUsage>,
+    pub(crate) waiting: Vec<PoolSlotUsage>,
 }
 
 /// A job's use of a pool: either the slots that all its running tasks hold, or the slots that one of its
 /// waiting tasks needs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(crate) struct SlotClaim {
+pub(crate) struct PoolSlotUsage {
     pub(crate) job: String,
     pub(crate) slots: u32,
     /// The jobs that cannot start until this job has ended.

@@ -110,13 +110,18 @@ impl Hazard {
     }
 
     /// Adds an entry to the timeline, after any entries with the same time.
-    pub(crate) fn add(&mut self, at_ms: UnixMillis, party: impl Into<HazardRun>, what: impl Into<String>) {
+    pub(crate) fn add_timeline_entry(
+        &mut self,
+        at_ms: UnixMillis,
+        party: impl Into<HazardRun>,
+        what: impl Into<String>,
+    ) {
         let moment = TimelineEntry { at_ms, run: self.run_index(party), what: what.into() };
         self.timeline.insert(self.timeline.partition_point(|earlier| earlier.at_ms <= at_ms), moment);
     }
 
     /// Adds a note about a run, prefixed with the letter that labels the run in the timeline.
-    pub(crate) fn note(&mut self, party: impl Into<HazardRun>, what: &str) {
+    pub(crate) fn add_run_note(&mut self, party: impl Into<HazardRun>, what: &str) {
         let letter = run_letter(self.run_index(party));
         self.notes.push(format!("{letter} {what}"));
     }

@@ -5,23 +5,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     event::{EventContent, Exclusion, LineageEvent, NANOS_PER_MILLI, RunPhase, encoded_size},
-    live::{LAG, MAX_SILENCE, Tracker},
+    live::{LAG, MAX_IDLE_TIME, Tracker},
     rows::NameHash,
-    run::{GRACE, MAX_DELAY},
+    run::{MAX_DELAY, WORKFLOW_END_GRACE},
 };
 use quorate_types::{Millis, UnixMillis};
 
-/// The maximum number of buffered events: one minute at 2,000 events per second. [`MAX_WAITING_BYTES`] limits
-/// their total size.
-const MAX_WAITING: usize = 120_000;
-const MAX_WAITING_BYTES: usize = 64 * 1024 * 1024;
+/// The maximum number of buffered events: one minute at 2,000 events per second. [`MAX_BUFFERED_BYTES`]
+/// limits their total size.
+const MAX_BUFFERED_EVENTS: usize = 120_000;
+const MAX_BUFFERED_BYTES: usize = 64 * 1024 * 1024;
 
 /// The maximum number of events that are remembered to detect duplicates. They add 2.4 MB to the saved state.
-const MAX_SEEN: usize = 100_000;
+const MAX_DEDUPLICATED_EVENTS: usize = 100_000;
 
 /// The maximum time for which a run's late START event is buffered while waiting for the run's end event. It
 /// is much shorter than the time for which ended runs are kept.
-const MAX_HOLD: Millis = Millis::from_secs(300);
+const MAX_WAIT_FOR_END_EVENT: Millis = Millis::from_secs(300);
 
 /// The reason why an event's timestamp is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -85,22 +85,22 @@ impl EventInbox {
     /// Returns whether the inbox has capacity for these events.
     #[must_use]
     pub fn has_capacity_for(&self, events: &[LineageEvent]) -> bool {
-        self.events.len() + events.len() <= MAX_WAITING
-            && self.bytes + encoded_size(&events) <= MAX_WAITING_BYTES
+        self.events.len() + events.len() <= MAX_BUFFERED_EVENTS
+            && self.bytes + encoded_size(&events) <= MAX_BUFFERED_BYTES
     }
 
     /// Returns why [`Self::add`] would reject an event that arrives now.
     #[must_use]
     pub fn check_time(&self, event: &LineageEvent, now: UnixMillis) -> Option<EventTimeError> {
         let (age, lead) = (now.since(event.at()), event.at().since(now));
-        if lead > GRACE {
+        if lead > WORKFLOW_END_GRACE {
             return Some(EventTimeError::Future(lead.as_millis() / 1_000));
         }
         let is_explained = |current| {
             event.is_placeholder()
                 || event.is_from_dbt && matches!(event.content, EventContent::Run(..))
                 || is_late_delivery(current, event)
-                || self.seen.0.contains(&(event.at(), NameHash::of(event)))
+                || self.seen.0.contains(&(event.at(), NameHash::hash_value(event)))
         };
         (age > MAX_DELAY && !self.current.as_ref().is_some_and(is_explained))
             .then_some(EventTimeError::Late(age.as_millis() / 1_000))
@@ -123,7 +123,7 @@ impl EventInbox {
             (Some(_), Some(_)) => event = event.into_skewed_placeholder().with_time(now),
             (None, Some(_)) if event.is_placeholder() => event = event.with_time(now),
             (None, Some(current)) => {
-                if !self.seen.0.insert((event.at(), NameHash::of(&event))) {
+                if !self.seen.0.insert((event.at(), NameHash::hash_value(&event))) {
                     return Ok(());
                 }
                 let age = now.since(event.at());
@@ -136,7 +136,7 @@ impl EventInbox {
                     let start = current.entry(event.run.key).or_insert(earliest_start(&event));
                     *start = event.at().min(*start);
                 }
-                let parent = parent_of_job(&event).filter(|_| age > LAG);
+                let parent = non_airflow_parent_run(&event).filter(|_| age > LAG);
                 for run in parent.into_iter().chain(is_unexplained.then_some(event.run.key)) {
                     self.bursts.entry(run).or_insert((now, now)).1 = now;
                 }
@@ -152,21 +152,24 @@ impl EventInbox {
 
     /// Removes and returns the events from before `time`, oldest first (LIVE-1).
     pub fn take_before(&mut self, time: UnixMillis) -> Vec<LineageEvent> {
-        self.bursts.retain(|_, (first, last)| *last >= time && time.since(*first) < MAX_HOLD);
+        self.bursts.retain(|_, (first, last)| *last >= time && time.since(*first) < MAX_WAIT_FOR_END_EVENT);
         self.accept_delayed_events();
-        let ends = self.events.iter().filter(|event| is_end(event) && event.exclusion != Exclusion::Late);
+        let ends =
+            self.events.iter().filter(|event| is_end_event(event) && event.exclusion != Exclusion::Late);
         let ended: BTreeSet<NameHash> = ends.map(|event| event.run.key).collect();
         // LIVE-8
         let awaits_end = |event: &LineageEvent| {
             let own = (event.exclusion == Exclusion::Late).then_some(event.run.key);
-            parent_of_job(event).into_iter().chain(own).any(|run| self.bursts.contains_key(&run))
+            non_airflow_parent_run(event).into_iter().chain(own).any(|run| self.bursts.contains_key(&run))
                 && !ended.contains(&event.run.key)
         };
         let due: Vec<LineageEvent> =
             self.events.extract_if(.., |event| event.at() < time && !awaits_end(event)).collect();
         self.bytes = self.bytes.saturating_sub(due.iter().map(encoded_size).sum());
         let seen = &mut self.seen.0;
-        while seen.len() > MAX_SEEN || seen.first().is_some_and(|(at, _)| time.since(*at) > MAX_SILENCE) {
+        while seen.len() > MAX_DEDUPLICATED_EVENTS
+            || seen.first().is_some_and(|(at, _)| time.since(*at) > MAX_IDLE_TIME)
+        {
             seen.pop_first();
         }
         due
@@ -195,7 +198,7 @@ impl EventInbox {
 
 /// Returns the parent run of the run that sent this event. Returns `None` for an Airflow task, because the
 /// parent is only used to accept late batches of events, and Airflow tasks send theirs immediately.
-fn parent_of_job(event: &LineageEvent) -> Option<NameHash> {
+fn non_airflow_parent_run(event: &LineageEvent) -> Option<NameHash> {
     let EventContent::Run(_, facts) = &event.content else { return None };
     facts.parent.filter(|_| facts.task.is_none())
 }
@@ -208,21 +211,21 @@ fn run_start_times<'a>(events: impl DoubleEndedIterator<Item = &'a LineageEvent>
     timely.rev().map(|event| (event.run.key, earliest_start(event))).collect()
 }
 
-const fn is_end(event: &LineageEvent) -> bool {
+const fn is_end_event(event: &LineageEvent) -> bool {
     matches!(event.content, EventContent::Run(RunPhase::Complete | RunPhase::Fail, _))
 }
 
 /// Returns the earliest time at which a run can have started, given its first event. Returns zero for an end
 /// event, which gives no lower bound.
 const fn earliest_start(event: &LineageEvent) -> UnixMillis {
-    if is_end(event) { UnixMillis::ZERO } else { event.at() }
+    if is_end_event(event) { UnixMillis::ZERO } else { event.at() }
 }
 
 /// Returns whether an old event is explained by late delivery rather than a wrong clock (LIVE-6).
 fn is_late_delivery(current: &RunStartTimes, event: &LineageEvent) -> bool {
     let EventContent::Run(_, facts) = &event.content else { return false };
     let mut starts = facts.parent.iter().chain([&event.run.key]).filter_map(|run| current.get(run));
-    starts.any(|start| *start <= event.at().plus(GRACE))
+    starts.any(|start| *start <= event.at().plus(WORKFLOW_END_GRACE))
 }
 
 /// Accepts the old events of a recording that were merely delivered late (LIVE-6). The recording must include

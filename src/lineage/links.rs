@@ -9,7 +9,7 @@ use std::{
 
 use crate::{
     event::{Dataset, DatasetMention},
-    live::MAX_KEPT,
+    live::MAX_RETAINED_ITEMS,
 };
 use quorate_types::UnixMillis;
 
@@ -28,7 +28,7 @@ impl DatasetLinks {
             let pair = (dataset.clone(), link.clone());
             if let Some(last) = self.0.get_mut(&pair) {
                 *last = at.max(*last);
-            } else if self.0.len() < 2 * MAX_KEPT {
+            } else if self.0.len() < 2 * MAX_RETAINED_ITEMS {
                 self.0.insert(pair, at);
             }
         }

@@ -37,7 +37,7 @@ use crate::{
     hazard::{Confidence, Hazard, HazardKind},
     links::DatasetLinks,
     locks,
-    races::{self, Race, RaceSearch, RaceSide},
+    races::{self, Race, RaceSearchOptions, RaceSide},
     rows::NameHash,
     run::{LineageRun, MAX_DELAY, Runs},
     sql::Write,
@@ -50,10 +50,10 @@ use quorate_types::{Millis, UnixMillis};
 /// posts a START event about 3 s late.
 pub const LAG: Millis = Millis::from_secs(10);
 
-/// The maximum number of open runs. [`MAX_KEPT_BYTES`] limits their total size. Ended runs, program steps,
-/// pool snapshots and known names each have the same limits.
-pub(crate) const MAX_KEPT: usize = 20_000;
-const MAX_KEPT_BYTES: usize = 16 * 1024 * 1024;
+/// The maximum number of open runs. [`MAX_RETAINED_BYTES`] limits their total size. Ended runs, program
+/// steps, pool snapshots and known names each have the same limits.
+pub(crate) const MAX_RETAINED_ITEMS: usize = 20_000;
+const MAX_RETAINED_BYTES: usize = 16 * 1024 * 1024;
 
 /// The maximum number of data sets that get their own series. The same limit applies to resources and to
 /// pools.
@@ -61,11 +61,11 @@ pub(crate) const MAX_DATASETS: usize = 1_000;
 
 /// How long a run without new events is still treated as running, and how long an unused data set keeps its
 /// metric series. It exceeds the gap between two daily runs.
-pub(crate) const MAX_SILENCE: Millis = Millis::from_secs(25 * 3_600);
+pub(crate) const MAX_IDLE_TIME: Millis = Millis::from_secs(25 * 3_600);
 
 /// How long an ended run is kept under rules 3. A dbt command may report nothing until it ends, and must then
 /// be compared with all concurrent runs.
-const RETENTION: Millis = Millis::from_secs(3 * 3_600);
+const ENDED_RUN_RETENTION: Millis = Millis::from_secs(3 * 3_600);
 
 /// The maximum time for which gauges are marked as incomplete after events were missed.
 pub(crate) const MAX_PARTIAL_DURATION: Millis = Millis::from_secs(3_600);
@@ -74,7 +74,7 @@ pub(crate) const MAX_PARTIAL_DURATION: Millis = Millis::from_secs(3_600);
 const POOL_SNAPSHOT_TTL: Millis = Millis::from_secs(60);
 
 /// The maximum number of races that are remembered so that they are not counted again.
-const MAX_COUNTED: usize = 100_000;
+const MAX_REMEMBERED_RACES: usize = 100_000;
 
 /// The name of a gauge that is 1 while a hazard on its data set may have been missed. The other gauges with
 /// the same attributes are then only lower bounds (LIVE-7).
@@ -197,7 +197,7 @@ impl RetentionBudget {
     fn admit(&mut self, value: &impl BorshSerialize) -> bool {
         self.count += 1;
         self.bytes += encoded_size(value);
-        self.count <= MAX_KEPT && self.bytes <= MAX_KEPT_BYTES
+        self.count <= MAX_RETAINED_ITEMS && self.bytes <= MAX_RETAINED_BYTES
     }
 }
 
@@ -237,7 +237,8 @@ impl Tracker {
     /// Returns the runs that are open or, under rules 3, have just ended.
     pub(crate) fn current_runs(&self) -> impl Iterator<Item = &LineageRun> {
         let has_just_ended = |run: &LineageRun| {
-            run.defect().is_none() && run.end().is_some_and(|(at, _)| self.now.since(at) < MAX_DELAY)
+            run.timestamp_problem().is_none()
+                && run.end().is_some_and(|(at, _)| self.now.since(at) < MAX_DELAY)
         };
         let is_current =
             move |run: &&LineageRun| run.is_open(self.now) || self.runs.uses_rules_3() && has_just_ended(run);
@@ -268,7 +269,7 @@ impl Tracker {
                 .filter_map(|key| statements::statement_parent(&self.runs, self.runs.0.get(key)?));
             window.updated_runs.extend(Vec::from_iter(owners.map(|owner| owner.name.key)));
             window.unknown.extend(unknown::resources_with_lost_steps(&self.steps));
-            if self.uncertainty_check(&window.updated_runs).has_unattributed_loss() {
+            if self.uncertainty_check(&window.updated_runs).has_lost_sql_without_parent() {
                 self.record_missed_events(since);
             }
         }
@@ -281,7 +282,7 @@ impl Tracker {
             // This must follow `is_partial`, which may exclude runs.
             window.unknown.extend(self.uncertainty_check(&window.updated_runs).datasets());
         }
-        self.runs.note_flaws(Some(self.now), &mut measured.flaws);
+        self.runs.record_data_problems(Some(self.now), &mut measured.flaws);
         self.count_races(&mut window, &mut measured);
         self.count_deadlocks(since, &mut window.values, &mut measured);
         let of_steps = window
@@ -294,7 +295,7 @@ impl Tracker {
         }
         measured.witnesses.truncate(MAX_EXAMPLE_HAZARDS);
         let (open, dropped) = self.evict(&mut window);
-        self.copy_to_aliases(&mut window);
+        self.copy_gauges_to_aliases(&mut window);
         let left_out = self.add_gauges(&window, &mut measured.gauges);
         let totals = [
             ("lineage.datasets_left_out", left_out),
@@ -406,16 +407,16 @@ impl Tracker {
             if !self.runs.uses_rules_3() {
                 return has_news;
             }
-            let id = NameHash::of(&(one.min(other), one.max(other), race.kind as u8));
-            if counted.len() < MAX_COUNTED && (!is_uncertain || before.contains(&id)) {
+            let id = NameHash::hash_value(&(one.min(other), one.max(other), race.kind as u8));
+            if counted.len() < MAX_REMEMBERED_RACES && (!is_uncertain || before.contains(&id)) {
                 counted.insert(id);
             }
             // Any run can reveal a race between two others. But evicting a run can make a race appear
             // falsely, and so can a full history.
             let is_recent = race.sides.iter().any(|side| side.from() > self.forgotten_until);
-            !before.contains(&id) && (has_news || is_recent && before.len() < MAX_COUNTED)
+            !before.contains(&id) && (has_news || is_recent && before.len() < MAX_REMEMBERED_RACES)
         };
-        let search = RaceSearch { least: Confidence::Observed, is_live: true };
+        let search = RaceSearchOptions { least: Confidence::Observed, is_live: true };
         races::visit_races(&self.runs, search, flaws, |dataset, races, is_cut| {
             let (mut writers, mut stale, mut readers, mut unpooled) =
                 <(RacingRuns, RacingRuns, RacingRuns, RacingRuns)>::default();
@@ -457,7 +458,7 @@ impl Tracker {
 
     /// Creates gauge series for each data set on which a race may have been missed. Then copies every data
     /// set's gauge values to the other names by which it is known.
-    fn copy_to_aliases(&self, window: &mut WindowAccumulator) {
+    fn copy_gauges_to_aliases(&self, window: &mut WindowAccumulator) {
         let groups = self.runs.representative_names();
         let firsts = window.unknown.iter().filter_map(|name| groups.get(name));
         window.unknown.extend(Vec::from_iter(firsts.map(|first| (*first).clone())));
@@ -499,7 +500,7 @@ impl Tracker {
                     ))
                     .or_default();
             }
-            for hazard in deadlocks::find_in_pools(asked, &sensors) {
+            for hazard in deadlocks::find_deadlocks_in_pools(asked, &sensors) {
                 let pool = (SeriesSubject::Pool, hazard.dataset.clone());
                 if self.known.get(&pool).is_none_or(|known| known.last_hazard < since) {
                     measured.witnesses.push(hazard);
@@ -523,7 +524,7 @@ impl Tracker {
             }
         }
         let mut ranked: Vec<_> = std::mem::take(&mut self.known).into_iter().collect();
-        ranked.retain(|(_, known)| now.since(known.last_used) < MAX_SILENCE);
+        ranked.retain(|(_, known)| now.since(known.last_used) < MAX_IDLE_TIME);
         ranked.sort_by_key(|(_, known)| (Reverse(known.last_hazard), known.first_used));
         let mut counted: BTreeMap<SeriesSubject, usize> = BTreeMap::new();
         for (key @ (subject, dataset), _) in &ranked {
@@ -555,7 +556,7 @@ impl Tracker {
             steps.take_while(|step| now.since(step.at()) < MAX_DELAY && capacity.admit(step)).collect();
 
         // A run may name its outputs only when it ends, so the runs that overlap it are kept until then.
-        let retention = if self.uses_rules_3() { RETENTION } else { MAX_DELAY };
+        let retention = if self.uses_rules_3() { ENDED_RUN_RETENTION } else { MAX_DELAY };
         let starts = self.current_runs().filter_map(|run| Some(run.observed_range()?.0));
         let needed_from = starts.fold(now.minus(retention), UnixMillis::min);
         let mut capacity = RetentionBudget::default();
@@ -563,7 +564,7 @@ impl Tracker {
             .1
             .history
             .links
-            .retain_newest(|pair, at| now.since(at) < MAX_SILENCE && capacity.admit(pair));
+            .retain_newest(|pair, at| now.since(at) < MAX_IDLE_TIME && capacity.admit(pair));
         // A statement is needed for as long as the run that it belongs to.
         let ages = self.runs.0.iter().map(|(key, run)| {
             (
@@ -576,7 +577,7 @@ impl Tracker {
         let (mut open, mut ended, mut kept, mut dropped) =
             (RetentionBudget::default(), RetentionBudget::default(), 0, 0);
         for (at, key) in ages.collect::<BTreeSet<_>>().into_iter().rev() {
-            let (run, is_recent) = (&self.runs.0[&key], now.since(at) < MAX_SILENCE);
+            let (run, is_recent) = (&self.runs.0[&key], now.since(at) < MAX_IDLE_TIME);
             if !run.is_open(now) {
                 if is_recent && (at >= needed_from || is_needed.contains(&key)) && ended.admit(run) {
                     continue;
@@ -604,8 +605,8 @@ impl Tracker {
         let recent = runs().filter(|run| last_activity(run) >= needed_from);
         let workflows: BTreeSet<NameHash> = recent.map(|run| self.runs.outermost_run(run)).collect();
         let is_needed = |run: &&LineageRun| {
-            let may_report_end =
-                !run.has_reported_end() && (run.observed_range().is_some() || run.defect().is_some());
+            let may_report_end = !run.has_reported_end()
+                && (run.observed_range().is_some() || run.timestamp_problem().is_some());
             // RACE-6 needs no overlap in time.
             let has_version = run.facts.mentions.iter().any(|it| it.write.is_some() && it.version.is_some());
             may_report_end || has_version || workflows.contains(&self.runs.outermost_run(run))

@@ -39,7 +39,7 @@ const MAX_CYCLE_LENGTH: usize = 8;
 const MAX_SEARCHED: usize = 128;
 
 /// The maximum number of hazards reported per kind and resource.
-const MAX_REPORTED: usize = 16;
+const MAX_REPORTED_HAZARDS: usize = 16;
 
 /// The namespace and name of a lock or shared resource.
 type ResourceName<'a> = (&'a str, &'a str);
@@ -103,7 +103,7 @@ impl Clocks<'_> {
 
     /// Returns a copy of a run's vector clock for another clock to merge. Then increments the run's clock, so
     /// that the copy does not cover the run's later steps.
-    fn publish(&mut self, run: NameHash) -> VectorClock {
+    fn copy_and_increment_clock(&mut self, run: NameHash) -> VectorClock {
         let (index, clock) = self.clock_entry(run);
         let published = clock.clone();
         clock.0[*index] += 1;
@@ -115,7 +115,7 @@ impl Clocks<'_> {
     }
 }
 
-struct Checker<'a> {
+struct HappensBeforeChecker<'a> {
     runs: &'a Runs,
     since: UnixMillis,
     /// The runs whose lock and access events are missing or ambiguously ordered, each with its last affected
@@ -146,8 +146,15 @@ pub(crate) fn find_lock_hazards(
     });
     let steps: Vec<ProgramStep<'_>> = steps.collect();
     let (clocks, held, nested, found) = Default::default();
-    let mut checker =
-        Checker { runs, since, unclear: find_ambiguous_runs(&steps, flaws), clocks, held, nested, found };
+    let mut checker = HappensBeforeChecker {
+        runs,
+        since,
+        unclear: find_ambiguous_runs(&steps, flaws),
+        clocks,
+        held,
+        nested,
+        found,
+    };
     let mut edges = forks_and_joins(&steps, runs).into_iter().peekable();
     for (index, step) in steps.iter().enumerate() {
         let mut free_capacity = |clocks: &mut Clocks<'_>, run| {
@@ -159,7 +166,7 @@ pub(crate) fn find_lock_hazards(
         while let Some((_, _, from, to)) = edges.next_if(|edge| edge.0 <= index) {
             free_capacity(&mut checker.clocks, to);
             if checker.clocks.runs.contains_key(&from) {
-                let clock = checker.clocks.publish(from);
+                let clock = checker.clocks.copy_and_increment_clock(from);
                 checker.clocks.clock_entry(to).1.join(&clock);
             }
         }
@@ -230,7 +237,7 @@ fn find_ambiguous_runs<'a>(
     unclear
 }
 
-impl<'a> Checker<'a> {
+impl<'a> HappensBeforeChecker<'a> {
     fn process_step(&mut self, step: ProgramStep<'a>) {
         let (index, clock) = self.clocks.clock_entry(step.run);
         let held = self.held.entry(step.run).or_default();
@@ -251,7 +258,7 @@ impl<'a> Checker<'a> {
                 if let Some(own) = own {
                     held.remove(own);
                 }
-                let clock = self.clocks.publish(step.run);
+                let clock = self.clocks.copy_and_increment_clock(step.run);
                 self.clocks.locks.entry(step.resource).or_default().join(&clock);
             }
             StepOperation::Read | StepOperation::Write => self.check_access(done),
@@ -268,7 +275,7 @@ impl<'a> Checker<'a> {
             read.step.event < write.step.event && !self.is_ordered_by_lifetime(&write.step, &done.step)
         });
         if let Some((read, write)) = between {
-            self.report(HazardKind::NonAtomicAccess, &[read, write, &done]);
+            self.record_hazard(HazardKind::NonAtomicAccess, &[read, write, &done]);
         }
         let reads = writes.then(|| history.reads.values()).into_iter().flatten();
         let unprotected = history.write.iter().chain(reads).find(|earlier| {
@@ -277,7 +284,7 @@ impl<'a> Checker<'a> {
                 && !self.is_ordered_by_lifetime(&earlier.step, &done.step)
         });
         if let Some(earlier) = unprotected {
-            self.report(HazardKind::UnprotectedAccess, &[earlier, &done]);
+            self.record_hazard(HazardKind::UnprotectedAccess, &[earlier, &done]);
         }
         if writes {
             history.write = Some(done);
@@ -305,7 +312,7 @@ impl<'a> Checker<'a> {
         let (mut path, mut budget) = (vec![done], MAX_SEARCHED);
         if done.step.event.at() >= self.since && self.find_cycle(&mut path, &mut budget) {
             let circle: Vec<ClockedStep<'a>> = path.into_iter().rev().cloned().collect();
-            self.report(HazardKind::LockOrder, &circle.iter().collect::<Vec<_>>());
+            self.record_hazard(HazardKind::LockOrder, &circle.iter().collect::<Vec<_>>());
         }
         for lock in &done.held {
             let takers = self.nested.entry(lock.resource).or_default().entry(done.step.resource).or_default();
@@ -346,7 +353,7 @@ impl<'a> Checker<'a> {
 
     /// Records a hazard. `witness` lists the lock and access events that show it, ending with the event that
     /// is being processed.
-    fn report(&mut self, kind: HazardKind, witness: &[&ClockedStep<'a>]) {
+    fn record_hazard(&mut self, kind: HazardKind, witness: &[&ClockedStep<'a>]) {
         if witness.last().is_none_or(|last| last.step.event.at() < self.since) {
             return;
         }
@@ -360,7 +367,7 @@ impl<'a> Checker<'a> {
         let confidence = if unclear.is_some() { Confidence::Possible } else { Confidence::Observed };
         let runs: BTreeSet<NameHash> = witness.iter().map(|done| done.step.run).collect();
         let found = self.found.entry((kind, confidence, resource)).or_default();
-        if found.len() == MAX_REPORTED || found.contains_key(&runs) {
+        if found.len() == MAX_REPORTED_HAZARDS || found.contains_key(&runs) {
             return;
         }
         let remedy = if kind == HazardKind::LockOrder {
@@ -379,10 +386,13 @@ impl<'a> Checker<'a> {
                 StepOperation::Write => "writes",
                 StepOperation::Release => "releases",
             };
-            hazard.add(event.at(), &event.run, format!("{verb} {}", step.resource.1));
+            hazard.add_timeline_entry(event.at(), &event.run, format!("{verb} {}", step.resource.1));
         }
         if let Some(done) = unclear {
-            hazard.note(&done.step.event.run, "has lock, read or write events that are missing, or whose order is unknown");
+            hazard.add_run_note(
+                &done.step.event.run,
+                "has lock, read or write events that are missing, or whose order is unknown",
+            );
         }
         found.insert(runs, hazard);
     }

@@ -7,8 +7,8 @@ use std::{collections::BTreeSet, fmt};
 
 use crate::{
     event::{
-        Dataset, DatasetMention, EventContent, Exclusion, LineageEvent, NANOS_PER_MILLI, RunFacts, RunName,
-        RunPhase, StepOperation,
+        Dataset, DatasetMention, EventContent, Exclusion, LineageEvent, NANOS_PER_MILLI, RunMetadata,
+        RunName, RunPhase, StepOperation,
     },
     rows::{NameHash, RowSet},
     sql::SqlEffects,
@@ -16,7 +16,7 @@ use crate::{
 use quorate_types::UnixMillis;
 
 /// The maximum number of data sets named in a response or log line.
-const MAX_NAMED: usize = 8;
+const MAX_LISTED_DATASETS: usize = 8;
 
 impl LineageEvent {
     /// Returns a placeholder event for a request that could not be read. It marks the hazard gauges of all
@@ -39,10 +39,10 @@ impl LineageEvent {
     /// Returns a placeholder for a lost event of which only the data sets are known. It uses a synthetic run
     /// that ends immediately.
     pub(crate) fn placeholder_for_datasets(mentions: Vec<DatasetMention>) -> Self {
-        let run = RunName { key: NameHash::of(&mentions), ..RunName::unknown() };
+        let run = RunName { key: NameHash::hash_value(&mentions), ..RunName::unknown() };
         Self::placeholder(
             run,
-            EventContent::Run(RunPhase::Fail, Box::new(RunFacts { mentions, ..RunFacts::default() })),
+            EventContent::Run(RunPhase::Fail, Box::new(RunMetadata { mentions, ..RunMetadata::default() })),
         )
     }
 
@@ -56,7 +56,9 @@ impl LineageEvent {
             EventContent::Step(_, resource) => {
                 Self::placeholder(self.run, EventContent::Step(StepOperation::Read, resource))
             }
-            EventContent::Pools(_) | EventContent::Gap => Self::placeholder_for_datasets(self.mentions()),
+            EventContent::Pools(_) | EventContent::Gap => {
+                Self::placeholder_for_datasets(self.mentioned_datasets())
+            }
         };
         Self { exclusion: Exclusion::ClockOff, ..placeholder }
     }
@@ -69,7 +71,7 @@ impl LineageEvent {
     }
 
     /// Returns the tables, resources or pools that the event names.
-    fn mentions(&self) -> Vec<DatasetMention> {
+    fn mentioned_datasets(&self) -> Vec<DatasetMention> {
         let named = |name: &String| DatasetMention::for_resource_or_pool(&self.run.namespace, name);
         match &self.content {
             EventContent::Run(_, facts) => facts.mentions.clone(),
@@ -82,17 +84,17 @@ impl LineageEvent {
 
 /// Returns the content of the placeholder for a lost run event. The placeholder keeps three things: whether
 /// the run ended, the run's data sets, and its parent run, to which its SQL may belong.
-pub(crate) fn placeholder_content(phase: RunPhase, facts: RunFacts) -> EventContent {
+pub(crate) fn placeholder_content(phase: RunPhase, facts: RunMetadata) -> EventContent {
     let phase = if matches!(phase, RunPhase::Complete | RunPhase::Fail) { phase } else { RunPhase::Other };
     let script = facts.script.filter(|_| facts.task.is_none()).map(|_| SqlEffects::empty());
-    let RunFacts { parent, mentions, .. } = facts;
-    EventContent::Run(phase, Box::new(RunFacts { parent, mentions, script, ..RunFacts::default() }))
+    let RunMetadata { parent, mentions, .. } = facts;
+    EventContent::Run(phase, Box::new(RunMetadata { parent, mentions, script, ..RunMetadata::default() }))
 }
 
 impl RunName {
     pub(crate) fn unknown() -> Self {
         let unknown = || "?".to_owned();
-        Self { key: NameHash::exact(""), id: unknown(), namespace: unknown(), job: unknown() }
+        Self { key: NameHash::case_sensitive(""), id: unknown(), namespace: unknown(), job: unknown() }
     }
 }
 
@@ -101,7 +103,7 @@ impl DatasetMention {
     /// table.
     pub(crate) fn for_resource_or_pool(namespace: &str, name: &str) -> Self {
         let dataset = Dataset { namespace: namespace.to_owned(), name: name.to_owned() };
-        let spelling = NameHash::of(&dataset);
+        let spelling = NameHash::hash_value(&dataset);
         Self { dataset, spelling, symlinks: Vec::new(), write: None, version: None, rows: RowSet::default() }
     }
 }
@@ -118,12 +120,12 @@ impl LossSummary {
     /// Adds a lost event, or its placeholder.
     pub fn add(&mut self, event: &LineageEvent) {
         self.has_gap |= event.content == EventContent::Gap;
-        let mentions = event.mentions();
+        let mentions = event.mentioned_datasets();
         if mentions.is_empty() && matches!(event.content, EventContent::Run(..)) {
             self.named.insert(format!("the data sets of {}", event.run));
         }
         self.named.extend(mentions.iter().map(|mention| mention.dataset.to_string()));
-        while self.named.len() > MAX_NAMED {
+        while self.named.len() > MAX_LISTED_DATASETS {
             self.named.pop_last();
             self.has_more = true;
         }
@@ -139,7 +141,8 @@ impl LossSummary {
 impl fmt::Display for LossSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.has_gap {
-            return f.write_str("hazards are now unknown for all data sets, because lineage events were lost");
+            return f
+                .write_str("hazards are now unknown for all data sets, because lineage events were lost");
         }
         let named = Vec::from_iter(self.named.iter().map(String::as_str)).join(", ");
         write!(f, "hazards are now unknown for {named}{}", if self.has_more { " and others" } else { "" })

@@ -92,7 +92,7 @@ pub(crate) fn is_path(dataset: &Dataset) -> bool {
 }
 
 /// Returns the directories that a data set lies in, if it is a path.
-pub(crate) fn directories(dataset: &Dataset) -> impl Iterator<Item = &str> {
+pub(crate) fn parent_directories(dataset: &Dataset) -> impl Iterator<Item = &str> {
     let is_path = is_path(dataset);
     dataset.name.rmatch_indices('/').filter(move |_| is_path).map(|(end, _)| &dataset.name[..end])
 }

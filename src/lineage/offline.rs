@@ -9,7 +9,7 @@ use crate::{
     flaws::{Flaw, Flaws},
     hazard::{Confidence, Hazard},
     inbox, locks,
-    races::{self, RaceSearch},
+    races::{self, RaceSearchOptions},
     run::Runs,
 };
 use quorate_types::UnixMillis;
@@ -30,10 +30,13 @@ pub struct RecordingAnalysis {
 /// Analyzes a recording and returns the hazards with a confidence of at least `least`.
 #[must_use]
 pub fn examine(events: Vec<LineageEvent>, least: Confidence) -> RecordingAnalysis {
-    examine_with_options(events, RaceSearch { least, is_live: false })
+    examine_with_options(events, RaceSearchOptions { least, is_live: false })
 }
 
-pub(crate) fn examine_with_options(mut events: Vec<LineageEvent>, search: RaceSearch) -> RecordingAnalysis {
+pub(crate) fn examine_with_options(
+    mut events: Vec<LineageEvent>,
+    search: RaceSearchOptions,
+) -> RecordingAnalysis {
     let mut flaws = Flaws::default();
     events.sort_unstable();
     for pair in events.windows(2).filter(|pair| pair[0] == pair[1]) {
@@ -51,7 +54,7 @@ pub(crate) fn examine_with_options(mut events: Vec<LineageEvent>, search: RaceSe
         }
     }
     runs.infer_from_related_runs();
-    runs.note_flaws(None, &mut flaws);
+    runs.record_data_problems(None, &mut flaws);
     let (mut hazards, mut datasets) = (find_deadlocks(&runs, &pools), 0);
     races::visit_races(&runs, search, &mut flaws, |dataset, races, _| {
         datasets += 1;
@@ -70,12 +73,12 @@ fn find_deadlocks(runs: &Runs, pools: &[LineageEvent]) -> Vec<Hazard> {
     let mut hazards = Vec::new();
     let mut lasting: BTreeMap<&str, BTreeSet<Dataset>> = BTreeMap::new();
     for asked in pools.iter().filter(|asked| asked.exclusion == Exclusion::None) {
-        let found = deadlocks::find_in_pools(asked, &sensors);
+        let found = deadlocks::find_deadlocks_in_pools(asked, &sensors);
         let stuck = found.iter().map(|hazard| hazard.dataset.clone()).collect();
         let before = lasting.insert(&asked.run.namespace, stuck).unwrap_or_default();
         hazards.extend(found.into_iter().filter(|hazard| !before.contains(&hazard.dataset)));
     }
     sensors.retain(|sensor| !lasting.contains_key(sensor.name.namespace.as_str()));
-    hazards.extend(deadlocks::infer_from_timing(runs, &sensors));
+    hazards.extend(deadlocks::infer_deadlocks_from_timing(runs, &sensors));
     hazards
 }

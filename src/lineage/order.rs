@@ -64,15 +64,15 @@ impl<'a> RunOrder<'a> {
         let (one, other) = (self.nodes(one.name.key), self.nodes(other.name.key));
         one.contains(&other[0])
             || other.contains(&one[0])
-            || self.reaches(&one, &other) != Some(false)
-            || self.reaches(&other, &one) != Some(false)
+            || self.has_dependency_path(&one, &other) != Some(false)
+            || self.has_dependency_path(&other, &one) != Some(false)
     }
 
     pub(crate) fn is_before(&self, earlier: &LineageRun, later: &LineageRun) -> bool {
-        self.reaches(&self.nodes(later.name.key), &self.nodes(earlier.name.key)) == Some(true)
+        self.has_dependency_path(&self.nodes(later.name.key), &self.nodes(earlier.name.key)) == Some(true)
     }
 
-    pub(crate) const fn is_exhausted(&self) -> bool {
+    pub(crate) const fn is_search_budget_exhausted(&self) -> bool {
         self.edges_left.get() == 0
     }
 
@@ -89,7 +89,7 @@ impl<'a> RunOrder<'a> {
         nodes
     }
 
-    fn reaches(&self, later: &[OrderNode], earlier: &[OrderNode]) -> Option<bool> {
+    fn has_dependency_path(&self, later: &[OrderNode], earlier: &[OrderNode]) -> Option<bool> {
         let (mut next, mut seen) = (later.to_vec(), BTreeSet::new());
         while let Some(node) = next.pop() {
             for before in self.before.get(&node).into_iter().flatten() {

@@ -20,7 +20,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    access::{DatasetAccess, NEVER, UpstreamAccess, accesses_by_dataset},
+    access::{DatasetAccess, NOT_ENDED, UpstreamAccess, accesses_by_dataset},
     event::Dataset,
     flaws::{Flaw, Flaws},
     hazard::{
@@ -36,12 +36,12 @@ use quorate_types::UnixMillis;
 
 /// The maximum number of ongoing accesses to a data set that a new access is compared with. The limit applies
 /// separately to reads, plain appends and other writes. The most recently started accesses are used.
-const MAX_COMPARED: usize = 256;
+const MAX_COMPARED_ACCESSES: usize = 256;
 
 /// The maximum number of races reported for one new access to a data set. The limit applies separately to
 /// races with reads, plain appends and other writes. One race is enough for the access to appear in the
 /// metrics.
-const MAX_PARTNERS: usize = 16;
+const MAX_RACES_PER_ACCESS: usize = 16;
 
 /// The pool that Airflow uses for every task that names no pool. Reducing it to one slot is never suggested
 /// as a fix for a race, because that would affect all those tasks.
@@ -74,7 +74,7 @@ pub(crate) struct Race<'a> {
 
 /// The options for a race search.
 #[derive(Clone, Copy)]
-pub(crate) struct RaceSearch {
+pub(crate) struct RaceSearchOptions {
     pub(crate) least: Confidence,
     /// Whether runs without an end event are assumed to be still running. In a recording this is unknown.
     pub(crate) is_live: bool,
@@ -84,7 +84,7 @@ pub(crate) struct RaceSearch {
 /// some pairs of accesses were not compared.
 pub(crate) fn visit_races(
     runs: &Runs,
-    search: RaceSearch,
+    search: RaceSearchOptions,
     flaws: &mut Flaws,
     mut visit: impl FnMut(&Dataset, &[Race<'_>], bool),
 ) {
@@ -95,7 +95,7 @@ pub(crate) fn visit_races(
         let is_abandoned =
             |access: &&mut DatasetAccess<'_>| matches!(access.run.end(), Some((_, RunEnding::Abandoned)));
         if search.least == Possible {
-            accesses.iter_mut().filter(is_abandoned).for_each(|access| access.to = NEVER);
+            accesses.iter_mut().filter(is_abandoned).for_each(|access| access.to = NOT_ENDED);
         }
         if accesses.iter().any(|access| access.write_kind().is_some()) {
             if runs.uses_rules_3() && names::is_stream(dataset) {
@@ -103,7 +103,7 @@ pub(crate) fn visit_races(
                 continue;
             }
             let (races, is_cut) = find_races_among(accesses, &order, search);
-            let is_cut = is_cut || order.is_exhausted();
+            let is_cut = is_cut || order.is_search_budget_exhausted();
             if is_cut {
                 flaws.note(Flaw::TooManyAtOnce, dataset);
             }
@@ -116,7 +116,7 @@ pub(crate) fn visit_races(
 fn find_races_among<'a>(
     accesses: &'a [DatasetAccess<'a>],
     order: &RunOrder<'_>,
-    search: RaceSearch,
+    search: RaceSearchOptions,
 ) -> (Vec<Race<'a>>, bool) {
     // Keep separate lists for readers, plain appends and all other writers, so that the first two cannot
     // displace the third.
@@ -130,13 +130,13 @@ fn find_races_among<'a>(
             Some(_) => 2,
         };
         let race =
-            |other| Race::between(other, access, search).filter(|race| race.confidence >= search.least);
+            |other| Race::from_accesses(other, access, search).filter(|race| race.confidence >= search.least);
         let is_unordered = |race: &Race<'_>| !order.rules_out_race(race.sides[0].access.run, access.run);
         for (class, others) in running.iter_mut().enumerate() {
             others.retain(|other| other.to > access.earliest_start());
             if class != own || own == 2 {
                 let mut harmful = others.iter().rev().copied().filter_map(race).filter(is_unordered);
-                races.extend(harmful.by_ref().take(MAX_PARTNERS));
+                races.extend(harmful.by_ref().take(MAX_RACES_PER_ACCESS));
                 is_cut |= is_full[class] || harmful.next().is_some();
             }
         }
@@ -145,7 +145,7 @@ fn find_races_among<'a>(
                 by_version.insert(version, access).filter(|other| other.to <= access.earliest_start());
             races.extend(ended.and_then(race).filter(is_unordered));
         }
-        if running[own].len() == MAX_COMPARED {
+        if running[own].len() == MAX_COMPARED_ACCESSES {
             running[own].remove(0);
             is_full[own] = true;
         }
@@ -195,7 +195,11 @@ fn classify_conflict([one, other]: [RaceSide<'_>; 2]) -> Option<(HazardKind, Con
 }
 
 impl<'a> Race<'a> {
-    fn between(one: &'a DatasetAccess<'a>, other: &'a DatasetAccess<'a>, search: RaceSearch) -> Option<Self> {
+    fn from_accesses(
+        one: &'a DatasetAccess<'a>,
+        other: &'a DatasetAccess<'a>,
+        search: RaceSearchOptions,
+    ) -> Option<Self> {
         let is_foreign = one.run.facts.parent != other.run.facts.parent;
         if is_foreign && (one.is_refilled || other.is_refilled) {
             return None;
@@ -254,7 +258,7 @@ impl<'a> Race<'a> {
         for opening in self.sides.iter().filter_map(|side| side.opening.map(|opening| (side.access, opening)))
         {
             let (access, UpstreamAccess { run, from, own, .. }) = opening;
-            hazard.add(
+            hazard.add_timeline_entry(
                 *from,
                 &run.name,
                 format!("starts: {}, as the upstream task of {}", describe_effect(own), access.run.name.job),
@@ -269,7 +273,7 @@ fn add_to_timeline(access: &DatasetAccess<'_>, hazard: &mut Hazard) {
     let version =
         |word, version: Option<&str>| version.map(|it| format!(" {word} version {it}")).unwrap_or_default();
     let starts = if run.start().is_some() { "starts" } else { "is first seen" };
-    hazard.add(
+    hazard.add_timeline_entry(
         access.from,
         &run.name,
         format!("{starts}{}: {}", version("from", access.read_version), describe_effect(&access.effect)),
@@ -282,20 +286,30 @@ fn add_to_timeline(access: &DatasetAccess<'_>, hazard: &mut Hazard) {
             RunEnding::Orphaned => "has not reported its end when its workflow ends",
             RunEnding::Abandoned => "has not reported its end, although an enclosing run has ended",
         };
-        hazard.add(at, &run.name, format!("{what}{}", version("with", access.written_version)));
+        hazard.add_timeline_entry(
+            at,
+            &run.name,
+            format!("{what}{}", version("with", access.written_version)),
+        );
     }
     if run.end().is_none() {
-        hazard.note(&run.name, "has not reported its end, so it may still be running");
+        hazard.add_run_note(&run.name, "has not reported its end, so it may still be running");
     }
     match (&run.facts.script, access.write_kind()) {
         (Some(script), _) if !script.is_fully_parsed => {
-            hazard.note(&run.name, "has SQL that cannot be parsed, so it is unknown whether this race is harmful");
+            hazard.add_run_note(
+                &run.name,
+                "has SQL that cannot be parsed, so it is unknown whether this race is harmful",
+            );
         }
         (Some(_), Some(Write::Unknown)) => {
-            hazard.note(&run.name, "has SQL that does not show how it writes, so it is unknown whether this race is harmful");
+            hazard.add_run_note(
+                &run.name,
+                "has SQL that does not show how it writes, so it is unknown whether this race is harmful",
+            );
         }
         (None, Some(Write::Unknown)) => {
-            hazard.note(&run.name, "reports no SQL, so it is unknown whether this race is harmful");
+            hazard.add_run_note(&run.name, "reports no SQL, so it is unknown whether this race is harmful");
         }
         _ => {}
     }

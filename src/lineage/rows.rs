@@ -20,27 +20,27 @@ const MAX_COLUMNS: usize = 16;
 pub(crate) struct NameHash(i128);
 
 impl NameHash {
-    pub(crate) fn exact(name: &str) -> Self {
-        Self::of_bytes(name.as_bytes())
+    pub(crate) fn case_sensitive(name: &str) -> Self {
+        Self::hash_bytes(name.as_bytes())
     }
 
-    pub(crate) fn of(value: &impl BorshSerialize) -> Self {
-        Self::of_bytes(&borsh::to_vec(value).expect("writing to memory does not fail"))
+    pub(crate) fn hash_value(value: &impl BorshSerialize) -> Self {
+        Self::hash_bytes(&borsh::to_vec(value).expect("writing to memory does not fail"))
     }
 
-    fn of_bytes(bytes: &[u8]) -> Self {
+    fn hash_bytes(bytes: &[u8]) -> Self {
         let digest = Digest::of(bytes);
         Self(i128::from_le_bytes(*digest.as_bytes().first_chunk().expect("a digest has 32 bytes")))
     }
 
-    pub(crate) fn caseless(name: &str) -> Self {
-        Self::exact(&name.to_lowercase())
+    pub(crate) fn case_insensitive(name: &str) -> Self {
+        Self::case_sensitive(&name.to_lowercase())
     }
 }
 
 /// The type of a constant, such as number or text. Constants of different types cannot be compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-enum Scale {
+enum ConstantType {
     Number,
     LocalTime,
     Instant,
@@ -50,21 +50,21 @@ enum Scale {
 
 /// Maps a constant to its type and an integer. Ordered values map to even integers, so that odd integers can
 /// represent exclusive bounds.
-fn encode_constant(constant: &str) -> Option<(Scale, i128)> {
+fn encode_constant(constant: &str) -> Option<(ConstantType, i128)> {
     let constant = constant.trim();
     if let Ok(number) = constant.parse::<i64>() {
-        Some((Scale::Number, 2 * i128::from(number)))
+        Some((ConstantType::Number, 2 * i128::from(number)))
     } else if constant.parse::<f64>().is_ok() || constant.contains("{{") {
         // A fraction has many spellings, and an unrendered template can have any value.
         None
     } else if let Ok(instant) = constant.parse::<Timestamp>() {
-        Some((Scale::Instant, 2 * instant.as_nanosecond()))
+        Some((ConstantType::Instant, 2 * instant.as_nanosecond()))
     } else if let Ok(time) = constant.parse::<DateTime>() {
         let nanos =
             Offset::UTC.to_timestamp(time).map_or(Timestamp::MAX.as_nanosecond(), Timestamp::as_nanosecond);
-        Some((Scale::LocalTime, 2 * nanos))
+        Some((ConstantType::LocalTime, 2 * nanos))
     } else {
-        Some((Scale::Text, NameHash::caseless(constant).0))
+        Some((ConstantType::Text, NameHash::case_insensitive(constant).0))
     }
 }
 
@@ -75,13 +75,13 @@ pub(crate) struct RowSet(Vec<Column>);
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 struct Column {
     name: NameHash,
-    scale: Scale,
+    scale: ConstantType,
     /// The inclusive ranges of values.
     ranges: Vec<(i128, i128)>,
 }
 
 impl Column {
-    fn has_same_name_and_scale(&self, other: &Self) -> bool {
+    fn has_same_name_and_type(&self, other: &Self) -> bool {
         (self.name, self.scale) == (other.name, other.scale)
     }
 
@@ -90,7 +90,7 @@ impl Column {
         self.ranges.iter().flat_map(cuts).filter(|(low, high)| low <= high)
     }
 
-    fn set(&mut self, mut ranges: Vec<(i128, i128)>) {
+    fn set_ranges(&mut self, mut ranges: Vec<(i128, i128)>) {
         ranges.sort_unstable();
         ranges.dedup();
         if ranges.len() > MAX_RANGES {
@@ -121,7 +121,7 @@ impl RowSet {
             Bound::Excluded(constant) => (encode_constant(constant), 1),
             Bound::Unbounded => (None, 0),
         };
-        let ordered = at.filter(|(scale, _)| *scale != Scale::Text);
+        let ordered = at.filter(|(scale, _)| *scale != ConstantType::Text);
         Self(
             ordered
                 .map(|(scale, at)| Column { name, scale, ranges: vec![range(at, gap)] })
@@ -136,8 +136,8 @@ impl RowSet {
 
     pub(crate) fn and(mut self, other: Self) -> Self {
         for column in other.0 {
-            if let Some(own) = self.0.iter_mut().find(|own| own.has_same_name_and_scale(&column)) {
-                own.set(own.intersect_ranges(&column).collect());
+            if let Some(own) = self.0.iter_mut().find(|own| own.has_same_name_and_type(&column)) {
+                own.set_ranges(own.intersect_ranges(&column).collect());
             } else if self.0.len() < MAX_COLUMNS {
                 self.0.push(column);
             }
@@ -146,16 +146,16 @@ impl RowSet {
     }
 
     pub(crate) fn or(mut self, other: Self) -> Self {
-        self.0.retain(|own| other.0.iter().any(|column| own.has_same_name_and_scale(column)));
-        self.after_reinsert(other)
+        self.0.retain(|own| other.0.iter().any(|column| own.has_same_name_and_type(column)));
+        self.with_reinserted_rows(other)
     }
 
     /// Returns the rows affected when these rows are deleted and `inserted` are added. If `inserted` does not
     /// constrain a column, the new rows are assumed to have the same values in it as the deleted rows.
-    pub(crate) fn after_reinsert(mut self, inserted: Self) -> Self {
+    pub(crate) fn with_reinserted_rows(mut self, inserted: Self) -> Self {
         for column in inserted.0 {
-            if let Some(own) = self.0.iter_mut().find(|own| own.has_same_name_and_scale(&column)) {
-                own.set([&own.ranges[..], &column.ranges].concat());
+            if let Some(own) = self.0.iter_mut().find(|own| own.has_same_name_and_type(&column)) {
+                own.set_ranges([&own.ranges[..], &column.ranges].concat());
             }
         }
         self
@@ -172,7 +172,7 @@ impl RowSet {
             other
                 .0
                 .iter()
-                .any(|it| own.has_same_name_and_scale(it) && own.intersect_ranges(it).next().is_none())
+                .any(|it| own.has_same_name_and_type(it) && own.intersect_ranges(it).next().is_none())
         };
         self.0.iter().any(parts)
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     Version,
-    event::{Dataset, EventContent, Exclusion, LineageEvent, RunFacts, RunName, RunPhase},
+    event::{Dataset, EventContent, Exclusion, LineageEvent, RunMetadata, RunName, RunPhase},
     flaws::{Flaw, Flaws},
     live::TrackerHistory,
     order::MAX_ANCESTORS,
@@ -19,7 +19,7 @@ use quorate_types::{Millis, UnixMillis};
 
 /// How long a task may still send events after its workflow has ended. This is also the allowed clock skew
 /// between the two.
-pub(crate) const GRACE: Millis = Millis::from_secs(30);
+pub(crate) const WORKFLOW_END_GRACE: Millis = Millis::from_secs(30);
 
 /// The maximum delivery delay of an event, equal to the relay's default `--max-age`. A larger delay indicates
 /// a wrong clock.
@@ -41,7 +41,7 @@ pub(crate) enum RunEnding {
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct LineageRun {
     pub(crate) name: RunName,
-    pub(crate) facts: RunFacts,
+    pub(crate) facts: RunMetadata,
     /// The time of the run's latest event of any type.
     pub(crate) last_event_at: UnixMillis,
     /// The times of the run's first and last START events. A run can have several, because Spark starts and
@@ -60,7 +60,7 @@ pub(crate) struct LineageRun {
 
 type EventTimeRange = (UnixMillis, UnixMillis);
 
-fn widen(span: &mut Option<EventTimeRange>, at: UnixMillis) {
+fn extend_time_range(span: &mut Option<EventTimeRange>, at: UnixMillis) {
     *span = Some(span.map_or((at, at), |(first, last)| (first.min(at), last.max(at))));
 }
 
@@ -89,13 +89,16 @@ impl LineageRun {
 
     pub(crate) fn is_open(&self, now: UnixMillis) -> bool {
         let may_report = |(at, ending): (UnixMillis, RunEnding)| {
-            ending == RunEnding::Abandoned || ending == RunEnding::Orphaned && now < at.plus(GRACE)
+            ending == RunEnding::Abandoned
+                || ending == RunEnding::Orphaned && now < at.plus(WORKFLOW_END_GRACE)
         };
-        self.observed_range().is_some() && self.defect().is_none() && self.end().is_none_or(may_report)
+        self.observed_range().is_some()
+            && self.timestamp_problem().is_none()
+            && self.end().is_none_or(may_report)
     }
 
     /// Returns the data quality problem that makes the run's timestamps unusable, if any.
-    pub(crate) fn defect(&self) -> Option<Flaw> {
+    pub(crate) fn timestamp_problem(&self) -> Option<Flaw> {
         let both = self.starts.zip(self.ends);
         if self.exclusion == Exclusion::Rejected {
             Some(Flaw::BadEvent)
@@ -105,7 +108,7 @@ impl LineageRun {
             Some(Flaw::ReusedRunId)
         } else if both.is_some_and(|(starts, ends)| ends.1 < starts.0) {
             Some(Flaw::EndBeforeStart)
-        } else if both.is_some_and(|(starts, ends)| starts.1 > ends.0.plus(GRACE)) {
+        } else if both.is_some_and(|(starts, ends)| starts.1 > ends.0.plus(WORKFLOW_END_GRACE)) {
             Some(Flaw::ReusedRunId)
         } else {
             (self.exclusion != Exclusion::None || self.is_outside_workflow).then_some(Flaw::ClockOff)
@@ -155,7 +158,7 @@ impl Runs {
         }
         let run = self.0.entry(event.run.key).or_insert_with(|| LineageRun {
             name: event.run.clone(),
-            facts: RunFacts::default(),
+            facts: RunMetadata::default(),
             last_event_at: at,
             starts: None,
             runs: None,
@@ -179,9 +182,9 @@ impl Runs {
         run.last_event_at = run.last_event_at.max(at);
         run.facts.merge(*facts);
         match phase {
-            RunPhase::Start => widen(&mut run.starts, at),
-            RunPhase::Running => widen(&mut run.runs, at),
-            RunPhase::Complete | RunPhase::Fail => widen(&mut run.ends, at),
+            RunPhase::Start => extend_time_range(&mut run.starts, at),
+            RunPhase::Running => extend_time_range(&mut run.runs, at),
+            RunPhase::Complete | RunPhase::Fail => extend_time_range(&mut run.ends, at),
             RunPhase::Other => {}
         }
         before != news(run)
@@ -214,11 +217,13 @@ impl Runs {
         let settle = |run: &LineageRun| {
             let (first, last) = run.observed_range()?;
             // A job submitted by a task may outlive the task.
-            let workflow =
-                self.parent(run).filter(|parent| parent.facts.task.is_none() && parent.defect().is_none());
+            let workflow = self
+                .parent(run)
+                .filter(|parent| parent.facts.task.is_none() && parent.timestamp_problem().is_none());
             let ended = workflow.and_then(|workflow| workflow.ends).map(|(_, at)| at);
-            let is_early =
-                workflow.and_then(LineageRun::start).is_some_and(|start| first.plus(GRACE) < start);
+            let is_early = workflow
+                .and_then(LineageRun::start)
+                .is_some_and(|start| first.plus(WORKFLOW_END_GRACE) < start);
             // A detached job outlives its parent, but a task does not outlive its workflow.
             let may_outlive = self.uses_rules_3() && run.facts.task.is_none();
             let is_outside = is_early || !may_outlive && ended.is_some_and(|at| last > at.plus(MAX_DELAY));
@@ -260,14 +265,14 @@ impl Runs {
 
     /// Returns the runs whose timestamps are trustworthy.
     pub(crate) fn valid_runs(&self) -> impl Iterator<Item = &LineageRun> {
-        self.0.values().filter(|run| run.defect().is_none())
+        self.0.values().filter(|run| run.timestamp_problem().is_none())
     }
 
     /// Records the data quality problems of all runs in `flaws`. `now` is `None` when analyzing a recording,
     /// where no more end events can arrive.
-    pub(crate) fn note_flaws(&self, now: Option<UnixMillis>, flaws: &mut Flaws) {
+    pub(crate) fn record_data_problems(&self, now: Option<UnixMillis>, flaws: &mut Flaws) {
         for run in self.0.values() {
-            let RunFacts { script, mentions, .. } = &run.facts;
+            let RunMetadata { script, mentions, .. } = &run.facts;
             let is_over = now.is_none_or(|now| !run.is_open(now));
             let no_start = (run.starts.is_none() && run.observed_range().is_some()).then_some(Flaw::NoStart);
             let no_end =
@@ -277,9 +282,9 @@ impl Runs {
                 && mentions.iter().all(|mention| mention.write.is_none());
             let of_sql = script.as_ref().and_then(|script| match script.is_fully_parsed {
                 false => Some(Flaw::UnreadableSql),
-                true => (script.writes() && lacks_outputs).then_some(Flaw::NoOutputs),
+                true => (script.has_writes() && lacks_outputs).then_some(Flaw::NoOutputs),
             });
-            for flaw in run.defect().or(no_start).or(no_end).into_iter().chain(of_sql) {
+            for flaw in run.timestamp_problem().or(no_start).or(no_end).into_iter().chain(of_sql) {
                 flaws.note(flaw, &run.name);
             }
         }

@@ -13,13 +13,13 @@ use crate::{
 };
 
 /// Substrings that identify the Spark commands that run a nested query.
-const OUTER_COMMANDS: [&str; 2] = ["table_as_select", "save_into_data_source_command"];
+const SPARK_WRAPPER_COMMANDS: [&str; 2] = ["table_as_select", "save_into_data_source_command"];
 
 /// The name prefixes of the jobs that write data, in dbt's structured logs.
-const DBT_WRITERS: [&str; 3] = ["model.", "seed.", "snapshot."];
+const DBT_WRITER_PREFIXES: [&str; 3] = ["model.", "seed.", "snapshot."];
 
 pub(crate) fn is_dbt_writer(run: &LineageRun) -> bool {
-    run.facts.parent.is_some() && DBT_WRITERS.iter().any(|start| run.name.job.starts_with(start))
+    run.facts.parent.is_some() && DBT_WRITER_PREFIXES.iter().any(|start| run.name.job.starts_with(start))
 }
 
 /// Returns whether the SQL statement with which `run` writes has not arrived yet, but may still be reported
@@ -58,7 +58,7 @@ pub(crate) fn sql_effects_by_parent(runs: &Runs) -> BTreeMap<NameHash, SqlEffect
 /// `accesses` must be sorted by start time.
 pub(crate) fn remove_nested_spark_accesses(accesses: &mut Vec<DatasetAccess<'_>>) {
     let is_outer = |run: &LineageRun| {
-        run.facts.task.is_none() && OUTER_COMMANDS.iter().any(|it| run.name.job.contains(it))
+        run.facts.task.is_none() && SPARK_WRAPPER_COMMANDS.iter().any(|it| run.name.job.contains(it))
     };
     let mut outer: BTreeMap<NameHash, Vec<_>> = BTreeMap::new();
     for access in accesses.iter().filter(|access| is_outer(access.run) && access.write_kind().is_some()) {

@@ -43,7 +43,8 @@ pub(crate) fn partition_rows(condition: Json<'_>) -> RowSet {
         let mut rows = RowSet::default();
         partition.field("dimensions").for_each_member(&mut |column, value| {
             if let Some(value) = value.text() {
-                rows = std::mem::take(&mut rows).and(RowSet::where_equal(NameHash::caseless(column), &value));
+                rows = std::mem::take(&mut rows)
+                    .and(RowSet::where_equal(NameHash::case_insensitive(column), &value));
             }
         });
         Some(rows)
@@ -56,7 +57,7 @@ fn comparison_rows(left: Json<'_>, comparison: &str, right: Json<'_>) -> Option<
     let plain = pair(left, right);
     let is_mirrored = plain.is_none();
     let (column, value) = plain.or_else(|| pair(right, left))?;
-    let column = NameHash::caseless(&column);
+    let column = NameHash::case_insensitive(&column);
     let (is_greater, bound) = match comparison {
         "EQUAL" => return Some(RowSet::where_equal(column, &value)),
         "GREATER_THAN" => (true, Excluded(&*value)),
@@ -89,8 +90,8 @@ pub(crate) fn rows_under_path(path: &str) -> RowSet {
     // A glob pattern or an escape sequence cannot be compared literally.
     let is_literal = |part: &&str| !part.contains(['*', '?', '{', '[', '%']) && !part.starts_with('.');
     let column = |(position, part): (usize, &str)| match part.split_once('=') {
-        Some((column, value)) => RowSet::where_equal(NameHash::caseless(column), value),
-        None => RowSet::where_equal(NameHash::exact(&format!("/{position}")), part),
+        Some((column, value)) => RowSet::where_equal(NameHash::case_insensitive(column), value),
+        None => RowSet::where_equal(NameHash::case_sensitive(&format!("/{position}")), part),
     };
     path.split('/')
         .filter(|part| !part.is_empty())

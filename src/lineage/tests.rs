@@ -17,7 +17,8 @@ use super::{
     testing::{Edit, REBUILD, at, end, event, start},
 };
 
-const TAKE: &str = "CREATE TEMP TABLE seen AS SELECT n FROM t; UPDATE t SET n = seen.n - 1 FROM seen";
+const READ_THEN_UPDATE: &str =
+    "CREATE TEMP TABLE seen AS SELECT n FROM t; UPDATE t SET n = seen.n - 1 FROM seen";
 const APPEND: &str = "INSERT INTO t SELECT * FROM u";
 const READ: &str = "SELECT * FROM t";
 

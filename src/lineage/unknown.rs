@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    access::NEVER,
+    access::NOT_ENDED,
     event::{Dataset, EventContent, Exclusion, LineageEvent},
     live::MAX_PARTIAL_DURATION,
     rows::NameHash,
@@ -37,19 +37,19 @@ impl<'a> UncertaintyCheck<'a> {
 
     /// Returns whether a run that reports only a SQL statement was excluded from hazard detection or arrived
     /// too late, and its parent run is unknown. Such a statement may have accessed any data set.
-    pub(crate) fn has_unattributed_loss(&self) -> bool {
+    pub(crate) fn has_lost_sql_without_parent(&self) -> bool {
         self.updated_runs.iter().filter_map(|key| self.runs.0.get(key)).any(|run| {
             let facts = &run.facts;
             let is_statement = facts.script.is_some() && facts.mentions.is_empty() && facts.task.is_none();
-            let is_lost =
-                run.defect().is_some() || run.start().is_some_and(|start| start < self.forgotten_until);
+            let is_lost = run.timestamp_problem().is_some()
+                || run.start().is_some_and(|start| start < self.forgotten_until);
             is_statement && is_lost && facts.parent.is_some() && self.runs.parent(run).is_none()
         })
     }
 
     fn may_have_missed_race(&self, run: &LineageRun) -> bool {
         let has_news = self.updated_runs.contains(&run.name.key);
-        if run.defect().is_some() {
+        if run.timestamp_problem().is_some() {
             return has_news
                 || !run.has_reported_end() && self.now.since(run.last_event_at) <= MAX_PARTIAL_DURATION;
         }
@@ -57,7 +57,7 @@ impl<'a> UncertaintyCheck<'a> {
         // retained if the workflow is valid.
         let lacks_workflow = || {
             run.facts.task.as_ref().is_some_and(|task| !task.upstream.is_empty())
-                && self.runs.parent(run).is_some_and(|workflow| workflow.defect().is_some())
+                && self.runs.parent(run).is_some_and(|workflow| workflow.timestamp_problem().is_some())
         };
         let lacks_past = run.start().is_none_or(|start| start < self.forgotten_until);
         has_news && run.observed_range().is_some() && (lacks_past || lacks_workflow())
@@ -65,7 +65,7 @@ impl<'a> UncertaintyCheck<'a> {
 
     /// Returns the data sets on which a current run may overlap a run that is excluded from detection.
     fn datasets_shared_with_excluded_runs(&self) -> Vec<&'a Dataset> {
-        let left_out = Vec::from_iter(self.runs.0.values().filter(|run| run.defect().is_some()));
+        let left_out = Vec::from_iter(self.runs.0.values().filter(|run| run.timestamp_problem().is_some()));
         if left_out.is_empty() {
             return Vec::new();
         }
@@ -74,7 +74,7 @@ impl<'a> UncertaintyCheck<'a> {
         // The latest end of the excluded runs, by data set and by whether they write it.
         let mut ends: BTreeMap<(&Dataset, bool), UnixMillis> = BTreeMap::new();
         for run in left_out {
-            let end = if run.has_reported_end() { run.last_event_at } else { NEVER };
+            let end = if run.has_reported_end() { run.last_event_at } else { NOT_ENDED };
             for mention in &run.facts.mentions {
                 let latest = ends.entry((usual(&mention.dataset), mention.write.is_some())).or_insert(end);
                 *latest = end.max(*latest);

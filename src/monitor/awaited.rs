@@ -37,7 +37,7 @@ fn longest_interval(window: Millis) -> Millis {
 
 /// The export timing and last value of a series, as of the newest closed window.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Cadence {
+pub(crate) struct SeriesExportState {
     time: UnixMillis,
     /// The series' last value, or its increase in the last window with samples.
     value: Quantity,
@@ -48,7 +48,7 @@ pub(crate) struct Cadence {
     gaps: [Option<Millis>; 2],
 }
 
-impl Cadence {
+impl SeriesExportState {
     /// Returns this series' export timing and last value, updated for a window whose newest sample is at
     /// `time`.
     pub(crate) fn updated_with_sample(
@@ -142,7 +142,7 @@ struct MetricSeries<'a> {
     /// The longest export interval among the series with a sample.
     interval: Option<Millis>,
     sampled: Vec<&'a SeriesKey>,
-    others: Vec<(&'a SeriesEntry, &'a Cadence)>,
+    others: Vec<(&'a SeriesEntry, &'a SeriesExportState)>,
 }
 
 impl<'a> MetricSeries<'a> {
@@ -170,17 +170,17 @@ impl ExportTracker {
         self.inherited.get_or_insert_with(|| origins.intervals().clone());
         self.measured.take().into_iter().for_each(|measured| origins.record_intervals(measured));
         let Some(selection) = &self.selection else {
-            self.selection = origins.settled_selectors().map(|saved| Arc::new(SeriesSelection::new(saved)));
+            self.selection = origins.warmed_up_selectors().map(|saved| Arc::new(SeriesSelection::new(saved)));
             return;
         };
         let is_settled = |selector: &&Selector| {
             self.added.iter().all(|(_, added, _)| added.selectors().binary_search(selector).is_err())
         };
-        origins.record_settled_selectors(selection.selectors().iter().filter(is_settled));
+        origins.record_warmed_up_selectors(selection.selectors().iter().filter(is_settled));
     }
 
     /// Records which series are selected for the report of the window being closed.
-    pub(crate) fn note_selection(
+    pub(crate) fn record_series_selection(
         &mut self,
         selection: &Arc<SeriesSelection>,
         window: WindowIndex,
@@ -197,7 +197,7 @@ impl ExportTracker {
     }
 
     /// Records which sources may have lost samples in a closed window.
-    pub(crate) fn note_losses(&mut self, unseen: &UnseenSources, window: WindowIndex, length: Millis) {
+    pub(crate) fn record_data_losses(&mut self, unseen: &UnseenSources, window: WindowIndex, length: Millis) {
         let end = window.close(length);
         if unseen.anything {
             self.all = end;
@@ -209,7 +209,7 @@ impl ExportTracker {
         self.sources.extend(unseen.sources.union(&unseen.unheard).map(|source| (source.clone(), end)));
     }
 
-    fn newest_loss(&self, source: &SourceId, has_quota: bool) -> UnixMillis {
+    fn last_data_loss_time(&self, source: &SourceId, has_quota: bool) -> UnixMillis {
         let losses = self.sources.get(source).into_iter().chain((!has_quota).then_some(&self.others));
         losses.fold(self.all, |newest, lost| newest.max(*lost))
     }
@@ -239,8 +239,9 @@ impl ExportTracker {
         if let Some(mut inherited) = self.inherited.take() {
             // A series needs two exports to show its interval.
             let needed = longest_interval(length).times(2);
-            inherited.retain(|source, _| end.since(self.newest_loss(source, has_quota(source))) < needed);
-            self.measured = Some(merge_slow_intervals(inherited.clone(), &metrics, length));
+            inherited
+                .retain(|source, _| end.since(self.last_data_loss_time(source, has_quota(source))) < needed);
+            self.measured = Some(merge_export_intervals(inherited.clone(), &metrics, length));
             self.inherited = Some(inherited);
         }
         let sampled = metrics.iter().filter(|(_, metric)| !metric.sampled.is_empty());
@@ -259,7 +260,7 @@ impl ExportTracker {
         for ((source, name), metric) in
             metrics.into_iter().filter(|((_, name), it)| !it.sampled.is_empty() || pooled.contains(name))
         {
-            let (mut interval, lost) = (metric.interval, self.newest_loss(source, has_quota(source)));
+            let (mut interval, lost) = (metric.interval, self.last_data_loss_time(source, has_quota(source)));
             for (entry, cadence) in &metric.others {
                 // Overdue series count here too, because the lost data may have been their export.
                 let may_be_slow = cadence.time < lost;
@@ -297,7 +298,7 @@ impl ExportTracker {
 }
 
 /// Returns the saved export intervals, each raised to the measured interval if that is longer.
-fn merge_slow_intervals(
+fn merge_export_intervals(
     mut intervals: ExportIntervals,
     metrics: &BTreeMap<(&SourceId, &str), MetricSeries<'_>>,
     window: Millis,

@@ -126,7 +126,10 @@ mod tests {
         SourceId::new(name).expect("it is a valid name")
     }
 
-    fn series(of: &str, count: usize) -> impl Iterator<Item = ((SeriesKey, MetricKind), SeriesSummary)> {
+    fn series_of_source(
+        of: &str,
+        count: usize,
+    ) -> impl Iterator<Item = ((SeriesKey, MetricKind), SeriesSummary)> {
         let key = move |n| SeriesKey {
             source: source(of),
             name: format!("m{n:04}"),
@@ -140,10 +143,16 @@ mod tests {
     #[test]
     fn a_source_with_many_series_does_not_starve_other_sources() {
         // All names have the same length, so every series has the same size.
-        let kinds = || series("a", 100).chain(series("b", 10)).chain(series("c", 60)).collect();
-        let one = borsh::object_length(&series("a", 1).map(|((key, _), summary)| (key, summary)).next())
-            .expect("the series is serializable")
-            - 1;
+        let kinds = || {
+            series_of_source("a", 100)
+                .chain(series_of_source("b", 10))
+                .chain(series_of_source("c", 60))
+                .collect()
+        };
+        let one =
+            borsh::object_length(&series_of_source("a", 1).map(|((key, _), summary)| (key, summary)).next())
+                .expect("the series is serializable")
+                - 1;
         for capacity in [
             ReportCapacity { series: 70, bytes: usize::MAX },
             ReportCapacity { series: usize::MAX, bytes: 70 * one },
@@ -164,11 +173,11 @@ mod tests {
     #[test]
     fn unnamed_sources_do_not_displace_a_source_that_policies_name() {
         let names: Vec<String> = (0..50).map(|n| format!("invented-{n:02}")).collect();
-        let invented = names.iter().flat_map(|name| series(name, 100));
+        let invented = names.iter().flat_map(|name| series_of_source(name, 100));
         let capacity = ReportCapacity { series: 100, bytes: usize::MAX };
         let first = BTreeSet::from([source("named")]);
         let (summary, left_out) =
-            capacity.allocate(invented.chain(series("named", 60)).collect(), &first, Rules::NEWEST);
+            capacity.allocate(invented.chain(series_of_source("named", 60)).collect(), &first, Rules::NEWEST);
         assert!(!left_out.contains_key(&source("named")), "{left_out:?}");
         assert_eq!(summary.series.len(), 100, "the other sources fill the remaining capacity");
     }
@@ -181,7 +190,8 @@ mod tests {
         };
         let capacity = ReportCapacity { series: 10, bytes: 1_000_000 };
         let kept = |rules| {
-            let kinds = series("large", 5).map(large).chain(series("small", 20)).collect();
+            let kinds =
+                series_of_source("large", 5).map(large).chain(series_of_source("small", 20)).collect();
             let (summary, _) = capacity.allocate(kinds, &BTreeSet::new(), rules);
             summary.series.keys().filter(|key| key.source == source("large")).count()
         };
@@ -189,11 +199,11 @@ mod tests {
     }
 
     #[test]
-    fn a_named_source_cannot_use_the_capacity_reserved_for_others() {
+    fn a_source_that_policies_name_cannot_use_the_capacity_reserved_for_other_sources() {
         let capacity = ReportCapacity { series: 80, bytes: usize::MAX };
         let first = BTreeSet::from([source("named")]);
         for (others, expected) in [(3, 3), (10, 10), (60, 10)] {
-            let kinds = series("named", 100).chain(series("other", others)).collect();
+            let kinds = series_of_source("named", 100).chain(series_of_source("other", others)).collect();
             let (summary, _) = capacity.allocate(kinds, &first, Rules::NEWEST);
             let found = summary.series.keys().filter(|key| key.source == source("other")).count();
             assert_eq!((found, summary.series.len()), (expected, 80), "of {others}");

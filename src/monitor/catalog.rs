@@ -17,7 +17,7 @@ const MAX_BYTES: usize = 512 * 1_024;
 
 /// The memory limit for one source's catalog entries when a policy names both the metric and the source. It
 /// is higher than the usual limit, because a policy template can read one metric per target.
-const MAX_READ_BYTES: usize = 16 * MAX_BYTES;
+const MAX_POLICY_METRIC_BYTES: usize = 16 * MAX_BYTES;
 
 /// The size of an entry, excluding its name and bucket bounds.
 const ENTRY_BYTES: usize = 128;
@@ -69,7 +69,7 @@ impl Catalog {
         }
         let Some(source) = self.sources.get_mut(id) else { return };
         if !source.metrics.contains_key(name)
-            && source.bytes < if is_read { MAX_READ_BYTES } else { MAX_BYTES }
+            && source.bytes < if is_read { MAX_POLICY_METRIC_BYTES } else { MAX_BYTES }
         {
             source.metrics.insert(name.to_owned(), CatalogMetric { is_read, ..CatalogMetric::default() });
             source.bytes += ENTRY_BYTES + name.len();
@@ -106,7 +106,7 @@ impl Catalog {
         let bounds = &bounds[..bounds.len().min(MAX_BOUNDS)];
         let is_same = metric.bounds.iter().map(|it| it.to_bits()).eq(bounds.iter().map(|it| it.to_bits()));
         // Allow twice the limit, so that the entries that reached it can still store their bounds.
-        if !is_same && *bytes < 2 * if metric.is_read { MAX_READ_BYTES } else { MAX_BYTES } {
+        if !is_same && *bytes < 2 * if metric.is_read { MAX_POLICY_METRIC_BYTES } else { MAX_BYTES } {
             *bytes = *bytes + size_of_val(bounds) - size_of_val(&metric.bounds[..]);
             metric.bounds = bounds.to_vec();
             self.version += 1;
@@ -124,14 +124,14 @@ impl Catalog {
     }
 
     /// Returns the sources that sent a metric of this name.
-    fn senders(&self, name: &str) -> impl Iterator<Item = (&SourceId, &CatalogMetric)> {
+    fn sources_with_metric(&self, name: &str) -> impl Iterator<Item = (&SourceId, &CatalogMetric)> {
         self.sources.iter().filter_map(move |(id, source)| Some((id, source.metrics.get(name)?)))
     }
 
     fn find_metric_for(&self, indicator: &Indicator) -> Option<&CatalogMetric> {
         match &indicator.selector.source {
             Some(source) => self.sources.get(source)?.metrics.get(&indicator.selector.name),
-            None => self.senders(&indicator.selector.name).map(|(_, metric)| metric).next(),
+            None => self.sources_with_metric(&indicator.selector.name).map(|(_, metric)| metric).next(),
         }
     }
 
@@ -140,7 +140,10 @@ impl Catalog {
     pub fn explain(&self, indicator: &Indicator) -> MissingValueDiagnosis {
         let (name, statistic) = (indicator.selector.name.escape_debug(), indicator.statistic.as_str());
         let Some(metric) = self.find_metric_for(indicator) else {
-            return match (self.senders(&indicator.selector.name).next(), &indicator.selector.source) {
+            return match (
+                self.sources_with_metric(&indicator.selector.name).next(),
+                &indicator.selector.source,
+            ) {
                 (Some((other, _)), Some(source)) => MissingValueDiagnosis::Unusable(format!(
                     "{name} arrives from source {other}, but the policy reads source {source}"
                 )),

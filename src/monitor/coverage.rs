@@ -16,11 +16,11 @@ use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
 
 /// The maximum number of sources without a dedicated quota whose losses are tracked by name. Clients can make
 /// up any number of source names.
-const MAX_NAMES: usize = 2_048;
+const MAX_TRACKED_SOURCES: usize = 2_048;
 
 /// The number of windows for which a source's recurring data loss is still shown in the status. This is 90 s
 /// by default, longer than the usual export interval.
-const REPEAT_WINDOWS: u64 = 9;
+const RECURRING_LOSS_WINDOWS: u64 = 9;
 
 /// The sources that a loss applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -83,7 +83,8 @@ impl CoverageTracker {
     /// Returns the scope under which a source's losses are recorded.
     pub(crate) fn scope_of(&self, source: &SourceId, has_quota: bool) -> LossScope {
         let scope = LossScope::Source(source.clone());
-        let is_kept = has_quota || self.losses.len() < MAX_NAMES || self.losses.contains_key(&scope);
+        let is_kept =
+            has_quota || self.losses.len() < MAX_TRACKED_SOURCES || self.losses.contains_key(&scope);
         if is_kept { scope } else { LossScope::Others }
     }
 
@@ -94,7 +95,7 @@ impl CoverageTracker {
         self.losses.entry(scope).or_default().entry(loss).or_default().record(from, to);
     }
 
-    pub(crate) fn blame_relay(&mut self, source: SourceId, relay: String) {
+    pub(crate) fn record_unresponsive_relay(&mut self, source: SourceId, relay: String) {
         self.relays.insert(source, relay);
     }
 
@@ -138,12 +139,12 @@ impl CoverageTracker {
                 }
             }
         }
-        self.update_streaks(window, causes);
-        self.forget_before(close);
+        self.update_loss_streaks(window, causes);
+        self.drop_losses_before(close);
         unseen
     }
 
-    pub(crate) fn forget_before(&mut self, time: UnixMillis) {
+    pub(crate) fn drop_losses_before(&mut self, time: UnixMillis) {
         self.losses.retain(|_, losses| {
             losses.retain(|_, gaps| {
                 gaps.forget_before(time);
@@ -153,10 +154,10 @@ impl CoverageTracker {
         });
     }
 
-    fn update_streaks(&mut self, window: WindowIndex, causes: BTreeMap<SourceId, LossCause>) {
+    fn update_loss_streaks(&mut self, window: WindowIndex, causes: BTreeMap<SourceId, LossCause>) {
         let lossy: BTreeSet<&SourceId> = causes.keys().collect();
         self.runs.retain(|source, run| {
-            let is_recent = window.index().saturating_sub(run.last.index()) <= REPEAT_WINDOWS;
+            let is_recent = window.index().saturating_sub(run.last.index()) <= RECURRING_LOSS_WINDOWS;
             let cause = run.incomplete.cause;
             lossy.contains(source)
                 || is_recent && (cause.recurs_with_exports() || cause == LossCause::RelayUnconfirmed)
@@ -174,7 +175,7 @@ impl CoverageTracker {
 
     /// Returns whether one of the source's relays failed to confirm that it delivered all data for this
     /// closed window.
-    pub(crate) fn waited_for_relay(&self, source: &SourceId, window: WindowIndex) -> bool {
+    pub(crate) fn lacks_relay_confirmation(&self, source: &SourceId, window: WindowIndex) -> bool {
         self.runs
             .get(source)
             .is_some_and(|run| run.last == window && run.incomplete.cause == LossCause::RelayUnconfirmed)

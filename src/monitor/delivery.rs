@@ -166,7 +166,7 @@ impl<S: Default + Ord> DeliveryTracker<S> {
 
     /// Copies the relay's read position in its Kafka topic. Call it before reading the queue's progress, so
     /// that everything read from the topic is durable by then.
-    pub const fn note_topic(&mut self, carried: &RelayedSources<S>) {
+    pub const fn copy_topic_position(&mut self, carried: &RelayedSources<S>) {
         self.read_until = carried.read_until;
     }
 
@@ -192,7 +192,7 @@ impl<S: Default + Ord> DeliveryTracker<S> {
         }
         self.senders.retain(|sender, _| progress.iter().any(|progress| progress.sender == *sender));
         for progress in progress {
-            self.advance(progress, at);
+            self.record_sender_progress(progress, at);
         }
 
         carried.sources.retain(|_, source| at.since(source.carried_at) < SOURCE_LISTING_TTL);
@@ -232,7 +232,7 @@ impl<S: Default + Ord> DeliveryTracker<S> {
         source.senders.iter().filter_map(|sender| self.senders.get(sender).or(shared)).collect()
     }
 
-    fn advance(&mut self, progress: SenderProgress<S>, at: UnixMillis) {
+    fn record_sender_progress(&mut self, progress: SenderProgress<S>, at: UnixMillis) {
         let SenderProgress { sender, next, lost } = progress;
         let begun = SenderPeriod { since: self.started_at, until: self.started_at, lost: 0 };
         let period = self.senders.entry(sender).or_insert(begun);

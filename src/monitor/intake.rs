@@ -212,7 +212,7 @@ fn describe_clock_offset(time: UnixMillis, reason: RefusalReason, now: UnixMilli
 pub struct Monitor {
     parameters: MonitorParameters,
     oldest_open: WindowIndex,
-    /// The time of the last call to [`Self::note_running`].
+    /// The time of the last call to [`Self::record_process_running`].
     running_at: Option<UnixMillis>,
     /// The dedicated partitions (separate state and quotas), one for each source that a policy or token
     /// names.
@@ -308,10 +308,10 @@ impl Monitor {
         let mut ingested = IngestOutcome { accepted: 0, ..IngestOutcome::as_decoded(batch) };
         for (source, refused) in batch.refused_by_source() {
             for (reason, points) in refused {
-                self.refuse(source.as_ref(), *reason, *points);
+                self.count_refused(source.as_ref(), *reason, *points);
             }
         }
-        self.note_refused_metrics(batch, now);
+        self.record_refused_metrics(batch, now);
         let mut points = batch.points().peekable();
         // Most requests contain a single source, so look it up only once.
         let (mut source, mut accepted) = ("", 0);
@@ -335,9 +335,9 @@ impl Monitor {
                     self.count_accepted(source, std::mem::take(&mut accepted));
                     *ingested.rejected.entry(reason).or_default() += 1;
                     let key = point.series_key();
-                    self.note_refused_point(&key, point.sample.time.to_millis(), reason, now);
+                    self.record_refused_point(&key, point.sample.time.to_millis(), reason, now);
                     let SeriesKey { source, name, .. } = key;
-                    self.refuse(Some(&source), reason, 1);
+                    self.count_refused(Some(&source), reason, 1);
                     ingested.examples.entry(reason).or_insert_with(|| {
                         let off = describe_clock_offset(point.sample.time.to_millis(), reason, now);
                         let text = reason.format_example(&name, source.as_str()) + &off;
@@ -358,10 +358,10 @@ impl Monitor {
 
     /// Records the points that the decoder refused. Their timestamps are unknown, so the loss is recorded in
     /// the window in which they arrived.
-    fn note_refused_metrics(&mut self, batch: &Batch, now: UnixMillis) {
+    fn record_refused_metrics(&mut self, batch: &Batch, now: UnixMillis) {
         for (source, metrics) in &batch.lost {
             for (name, reason) in metrics {
-                let is_read = name == ANY_METRIC || self.selecting.names_metric(source, name);
+                let is_read = name == ANY_METRIC || self.selecting.is_metric_selected(source, name);
                 if name != ANY_METRIC {
                     self.catalog.add_refusal(
                         source,
@@ -371,7 +371,7 @@ impl Monitor {
                     );
                 }
                 if let Some(loss) = LossCause::from_refusal(*reason).filter(|_| is_read) {
-                    self.note_undated_loss(source, loss, now, now);
+                    self.record_undated_loss(source, loss, now, now);
                 }
             }
         }
@@ -379,7 +379,7 @@ impl Monitor {
 
     /// Records a point that the monitor refused. If the point's window is not open, the loss is recorded in
     /// the window in which it arrived.
-    fn note_refused_point(
+    fn record_refused_point(
         &mut self,
         key: &SeriesKey,
         time: UnixMillis,
@@ -396,9 +396,9 @@ impl Monitor {
 
         match LossCause::from_refusal(reason).filter(|_| is_read) {
             Some(loss @ (LossCause::Late | LossCause::Future)) => {
-                self.note_undated_loss(&key.source, loss, now, now);
+                self.record_undated_loss(&key.source, loss, now, now);
             }
-            Some(loss) => self.note_loss(&key.source, loss, time, time),
+            Some(loss) => self.record_loss(&key.source, loss, time, time),
             None => {}
         }
     }
@@ -408,16 +408,16 @@ impl Monitor {
         if points > 0 {
             let has_series =
                 self.dedicated.get(source).unwrap_or(&self.others).source_series_count(source) > 0;
-            self.tally.accept(source, has_series, points);
+            self.tally.count_accepted(source, has_series, points);
         }
     }
 
-    fn refuse(&mut self, source: Option<&SourceId>, reason: RefusalReason, points: u64) {
+    fn count_refused(&mut self, source: Option<&SourceId>, reason: RefusalReason, points: u64) {
         // A source that a policy or token names gets its own counters even if none of its points is accepted.
         if let Some(named) = source.filter(|source| self.dedicated.contains_key(*source)) {
             self.tally.track_source(named);
         }
-        self.tally.refuse(source, reason, points);
+        self.tally.count_refused(source, reason, points);
         let is_reported = |source: &&SourceId| {
             self.tally.by_source.contains_key(*source) || self.quotas.has_capacity_for(source)
         };
@@ -473,7 +473,7 @@ impl Monitor {
 
     /// Records that samples of a source may have been lost in every window that overlaps the range from
     /// `from` to `to`.
-    pub fn note_loss(&mut self, source: &SourceId, loss: LossCause, from: UnixMillis, to: UnixMillis) {
+    pub fn record_loss(&mut self, source: &SourceId, loss: LossCause, from: UnixMillis, to: UnixMillis) {
         let scope = self.coverage.scope_of(source, self.dedicated.contains_key(source));
         self.coverage.record(scope, loss, from, to);
     }
@@ -483,20 +483,20 @@ impl Monitor {
     ///
     /// A sample is older than its request, so the loss is also recorded in the previous window if that window
     /// is still open.
-    pub fn note_undated_loss(
+    pub fn record_undated_loss(
         &mut self,
         source: &SourceId,
         loss: LossCause,
         from: UnixMillis,
         to: UnixMillis,
     ) {
-        self.note_loss(source, loss, from.minus(self.parameters.window), to);
+        self.record_loss(source, loss, from.minus(self.parameters.window), to);
     }
 
     /// Records that the process is running. Call it at least once a second, and before closing a window.
     ///
     /// A suspended process does not receive requests, and senders may have timed out in the meantime.
-    pub fn note_running(&mut self, now: UnixMillis) {
+    pub fn record_process_running(&mut self, now: UnixMillis) {
         let MonitorParameters { rules, window, .. } = self.parameters;
         let before = self.running_at.replace(now).unwrap_or(now);
         let is_stall = now.since(before)
@@ -510,13 +510,18 @@ impl Monitor {
     /// Returns the set of series that an open window's report will include.
     #[must_use]
     pub fn selection(&self, window: WindowIndex) -> Option<&SeriesSelection> {
-        self.selecting.for_window(window).map(|selection| &**selection)
+        self.selecting.selection_for_window(window).map(|selection| &**selection)
     }
 
     /// Records a loss for each source whose relays have not confirmed delivery for a window. Also saves
     /// export intervals in `origins`, so that they survive a restart. Call it just before the window is
     /// closed.
-    pub fn note_relays(&mut self, window: WindowIndex, origins: &mut Origins, now: UnixMillis) {
+    pub fn record_unconfirmed_deliveries(
+        &mut self,
+        window: WindowIndex,
+        origins: &mut Origins,
+        now: UnixMillis,
+    ) {
         self.rounds.sync_with_origins(origins);
         let (start, close) = (window.start(self.parameters.window), window.close(self.parameters.window));
         // A window's samples still reach a relay during the grace period, so the relay must not have failed
@@ -524,25 +529,25 @@ impl Monitor {
         let age = HEARTBEAT_AGE.max(Millis::new(now.since(close).as_millis() / 2));
         let until = now.minus(age).clamp(close, close.plus(self.parameters.window));
         for (source, relay) in origins.unconfirmed_sources(start, until) {
-            self.note_loss(&source, LossCause::RelayUnconfirmed, start, start);
+            self.record_loss(&source, LossCause::RelayUnconfirmed, start, start);
             if !origins.relay_seen_since(&source, &relay, until) {
-                self.coverage.blame_relay(source, relay);
+                self.coverage.record_unresponsive_relay(source, relay);
             }
         }
     }
 
     /// Records that samples of any source with timestamps from `from` to `to` may have been lost to overload.
-    pub fn note_gap(&mut self, from: UnixMillis, to: UnixMillis) {
+    pub fn record_overload(&mut self, from: UnixMillis, to: UnixMillis) {
         self.coverage.record(LossScope::All, LossCause::Overloaded, from, to);
     }
 
     /// Records that samples of one source may have been lost to overload.
-    pub fn note_source_gap(&mut self, source: &SourceId, from: UnixMillis, to: UnixMillis) {
-        self.note_loss(source, LossCause::Overloaded, from, to);
+    pub fn record_source_overload(&mut self, source: &SourceId, from: UnixMillis, to: UnixMillis) {
+        self.record_loss(source, LossCause::Overloaded, from, to);
     }
 
     /// Records that samples of the sources without a dedicated partition may have been lost to overload.
-    pub fn note_shared_partition_gap(&mut self, from: UnixMillis, to: UnixMillis) {
+    pub fn record_shared_partition_overload(&mut self, from: UnixMillis, to: UnixMillis) {
         self.coverage.record(LossScope::Others, LossCause::Overloaded, from, to);
     }
 
@@ -562,7 +567,7 @@ impl Monitor {
             heartbeats.extend(
                 kinds.extract_if(.., |(key, _), _| is_heartbeat(key) && !selection.is_read_by_selector(key)),
             );
-            self.rounds.note_selection(selection, window, self.parameters.window);
+            self.rounds.record_series_selection(selection, window, self.parameters.window);
             let entries = self.dedicated.values().chain([&self.others]).flat_map(SourcePartition::entries);
             awaited = self.rounds.awaited_series(
                 entries,
@@ -593,15 +598,15 @@ impl Monitor {
         }
         let (summary, left_out) = self.summarize(window, kinds, awaited, heartbeats);
         let unseen = self.coverage.close(window, |source| self.dedicated.contains_key(source));
-        self.rounds.note_losses(&unseen, window, self.parameters.window);
-        self.update_tally(window, &unseen);
+        self.rounds.record_data_losses(&unseen, window, self.parameters.window);
+        self.update_source_statistics(window, &unseen);
         let selection = selection.map(|selection| selection.digest());
         Ok(WindowResult { window, summary, unseen: UnseenSources { selection, ..unseen }, left_out })
     }
 
     /// Marks the value of a series as a lower bound in the next window that closes. Only rules 3 can report
     /// lower bounds.
-    pub fn note_lower_bound(&mut self, series: SeriesKey) {
+    pub fn mark_as_lower_bound(&mut self, series: SeriesKey) {
         self.lower_bounds.push(series);
     }
 
@@ -618,7 +623,7 @@ impl Monitor {
         let capacity = ReportCapacity { series: self.parameters.series_limit, bytes: MAX_SUMMARY_BYTES };
         let (mut summary, left_out) = self.fill_report(named, &awaited, capacity);
         if !awaited.is_empty() {
-            self.add_awaited(&mut summary, awaited, capacity, start);
+            self.add_series_awaiting_export(&mut summary, awaited, capacity, start);
         }
         // Heartbeats that no policy reads use only the remaining capacity. Omitting them is not a loss.
         if !heartbeats.is_empty() {
@@ -632,7 +637,7 @@ impl Monitor {
             let without_space = series - second_kinds.get(source).unwrap_or(&0);
             self.quotas.losses_mut(source).left_out = without_space as u64;
             let loss = if without_space > 0 { LossCause::ReportFull } else { LossCause::TwoTypes };
-            self.note_loss(source, loss, start, start);
+            self.record_loss(source, loss, start, start);
         }
         (summary, left_out.values().sum())
     }
@@ -659,7 +664,7 @@ impl Monitor {
 
     /// Adds the series that are active but did not export in this window, using the report's remaining
     /// capacity. A source whose series do not fit gets one entry per metric instead.
-    fn add_awaited(
+    fn add_series_awaiting_export(
         &mut self,
         summary: &mut WindowSummary,
         mut awaited: SummariesByKind,
@@ -677,10 +682,10 @@ impl Monitor {
             (fitting, left_out) = fit(awaited);
         }
         summary.series.append(&mut fitting.series);
-        left_out.keys().for_each(|source| self.note_loss(source, LossCause::ReportFull, start, start));
+        left_out.keys().for_each(|source| self.record_loss(source, LossCause::ReportFull, start, start));
     }
 
-    fn update_tally(&mut self, window: WindowIndex, unseen: &UnseenSources) {
+    fn update_source_statistics(&mut self, window: WindowIndex, unseen: &UnseenSources) {
         self.quotas.close(window.close(self.parameters.window));
         let is_read =
             |source: &&SourceId| self.dedicated.contains_key(*source) || self.selecting.reads_any_source();
@@ -697,7 +702,7 @@ impl Monitor {
                 .source_series_count(source.as_str());
             counts.over_quota = reached.get(source).copied();
             counts.incomplete = self.coverage.recent_data_loss(source, window);
-            counts.unheard = self.coverage.waited_for_relay(source, window);
+            counts.unheard = self.coverage.lacks_relay_confirmation(source, window);
         }
     }
 
@@ -707,7 +712,7 @@ impl Monitor {
     /// Returns [`AlreadyClosed`] if the window is already closed or ended before the monitor started.
     pub fn close_by_kind(&mut self, window: WindowIndex) -> Result<SummariesByKind, AlreadyClosed> {
         let kinds = self.close_partitions(window)?;
-        self.coverage.forget_before(window.close(self.parameters.window));
+        self.coverage.drop_losses_before(window.close(self.parameters.window));
         Ok(kinds)
     }
 
@@ -721,7 +726,7 @@ impl Monitor {
             forgotten.extend(share.close(window, length, &mut kinds, &mut without_baseline));
         }
         for source in &without_baseline {
-            self.note_loss(source, LossCause::NoBaseline, window.start(length), window.start(length));
+            self.record_loss(source, LossCause::NoBaseline, window.start(length), window.start(length));
         }
         self.tally.record_evicted(&forgotten);
         forgotten.iter().for_each(|(source, streams)| self.quotas.losses_mut(source).forgotten = *streams);
@@ -839,6 +844,10 @@ impl UnseenSources {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl Monitor {
+    pub fn note_gap(&mut self, from: UnixMillis, to: UnixMillis) {
+        self.record_overload(from, to);
+    }
+
     pub fn name_sources(&mut self, sources: BTreeSet<SourceId>) {
         self.set_named_sources(sources);
     }
@@ -853,10 +862,10 @@ impl Monitor {
     }
 
     pub fn note_gap_of(&mut self, source: &SourceId, from: UnixMillis, to: UnixMillis) {
-        self.note_source_gap(source, from, to);
+        self.record_source_overload(source, from, to);
     }
 
     pub fn note_gap_of_others(&mut self, from: UnixMillis, to: UnixMillis) {
-        self.note_shared_partition_gap(from, to);
+        self.record_shared_partition_overload(from, to);
     }
 }

@@ -166,11 +166,11 @@ impl Origins {
         }
     }
 
-    pub(crate) fn settled_selectors(&self) -> Option<&[Selector]> {
+    pub(crate) fn warmed_up_selectors(&self) -> Option<&[Selector]> {
         self.settled.as_deref()
     }
 
-    pub(crate) fn record_settled_selectors<'a>(
+    pub(crate) fn record_warmed_up_selectors<'a>(
         &mut self,
         selectors: impl Iterator<Item = &'a Selector> + Clone,
     ) {
@@ -202,7 +202,7 @@ impl Origins {
             RequestOrigin::Relay(relay) => relay,
             RequestOrigin::Direct(_) => DIRECT,
         };
-        self.use_route(source, route, is_named, now, now);
+        self.record_route_use(source, route, is_named, now, now);
     }
 
     /// Records that a client sent data for a source, without recording whether it came directly or through a
@@ -245,7 +245,14 @@ impl Origins {
         permitted.cloned().unwrap_or_else(|| self.sources_of(client))
     }
 
-    fn use_route(&mut self, source: &str, name: &str, is_named: bool, used: UnixMillis, now: UnixMillis) {
+    fn record_route_use(
+        &mut self,
+        source: &str,
+        name: &str,
+        is_named: bool,
+        used: UnixMillis,
+        now: UnixMillis,
+    ) {
         if !self.routes.contains_key(source) && (is_named || self.routes.len() < MAX_RELAYED_SOURCES) {
             self.routes.extend(SourceId::new(source).map(|source| (source, BTreeMap::new())));
         }
@@ -281,7 +288,13 @@ impl Origins {
         let is_permitted = |source: &SourceId| permitted.is_none_or(|permitted| permitted.contains(source));
         let ago = |millis| now.minus(Millis::new(millis));
         for (source, carried) in heartbeat.sources.iter().filter(|(source, _)| is_permitted(source)) {
-            self.use_route(source.as_str(), &heartbeat.relay, is_named(source), ago(carried.carried_ms), now);
+            self.record_route_use(
+                source.as_str(),
+                &heartbeat.relay,
+                is_named(source),
+                ago(carried.carried_ms),
+                now,
+            );
         }
         // A restarted relay no longer lists the sources that it forwarded before the restart.
         for (source, routes) in self.routes.iter_mut().filter(|(source, _)| is_permitted(source)) {

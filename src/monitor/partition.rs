@@ -174,7 +174,7 @@ impl SourcePartition {
         let closed = self.windows.close(window, &mut self.streams, &self.index);
         for (series, time) in &closed.newest {
             if let Some(summary) = closed.summaries.get(series) {
-                self.index.note_export(*series, time.to_millis(), summary, length);
+                self.index.record_export_timing(*series, time.to_millis(), summary, length);
             }
         }
         closed

@@ -78,7 +78,7 @@ impl<V: Clone + Ord + MemoryWeight> SampleSet<V> {
 impl SampleSet<Amount> {
     /// Returns one value per timestamp, oldest first. If two samples have the same timestamp, the larger
     /// value is used.
-    pub(crate) fn by_time(&self) -> impl Iterator<Item = (UnixNanos, &Amount)> + Clone {
+    pub(crate) fn values_by_time(&self) -> impl Iterator<Item = (UnixNanos, &Amount)> + Clone {
         let next = self.newest.iter().skip(1).map(|(time, _)| Some(*time)).chain([None]);
         self.newest
             .iter()
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_resend_changes_nothing() {
+    fn adding_a_duplicate_sample_changes_nothing() {
         let mut samples = SampleSet::default();
         assert_eq!(samples.add(UnixNanos::new(7), 1, 8), 1);
         assert_eq!(samples.add(UnixNanos::new(7), 1, 8), 0);

@@ -62,7 +62,7 @@ impl SelectionTracker {
     }
 
     /// Returns whether a policy or target reads this metric in some open window.
-    pub(crate) fn names_metric(&self, source: &SourceId, name: &str) -> bool {
+    pub(crate) fn is_metric_selected(&self, source: &SourceId, name: &str) -> bool {
         self.any_selection_matches(|selection| selection.names_metric(source, name))
     }
 
@@ -82,14 +82,14 @@ impl SelectionTracker {
         }
     }
 
-    pub(crate) fn for_window(&self, window: WindowIndex) -> Option<&Arc<SeriesSelection>> {
+    pub(crate) fn selection_for_window(&self, window: WindowIndex) -> Option<&Arc<SeriesSelection>> {
         self.pinned.get(&window).or(self.current.as_ref())
     }
 
     /// Closes a window and all earlier ones, and returns the window's selection (the set of series that its
     /// report includes).
     pub(crate) fn close(&mut self, window: WindowIndex) -> Option<Arc<SeriesSelection>> {
-        let selection = self.for_window(window).cloned();
+        let selection = self.selection_for_window(window).cloned();
         self.pinned.retain(|open, _| *open > window);
         selection
     }

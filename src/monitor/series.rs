@@ -9,7 +9,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
-    awaited::Cadence,
+    awaited::SeriesExportState,
     point::{BatchPoint, MetricKind, UnixNanos},
     reason::RefusalReason,
 };
@@ -79,7 +79,7 @@ pub(crate) struct SeriesEntry {
     pub(crate) forgotten: UnixNanos,
     /// The series' export timing. It is boxed to keep the entry small: every point looks up its entry, but
     /// the timing is needed only when a window closes.
-    pub(crate) cadence: Option<Box<Cadence>>,
+    pub(crate) cadence: Option<Box<SeriesExportState>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -132,7 +132,7 @@ impl SeriesIndex {
             (0..).map(SeriesId).zip(&self.entries).filter(|(_, e)| is_its(e)).map(|(id, _)| id).collect();
         for id in indices {
             if let Some(entry) = self.remove_entry(id) {
-                moved.insert(id, own.put(entry));
+                moved.insert(id, own.insert_entry(entry));
             }
         }
         if let Some(known) = self.sources.remove(source) {
@@ -175,7 +175,7 @@ impl SeriesIndex {
                 self.sources.insert(key.source.clone(), source);
             }
         }
-        Ok(self.put(SeriesEntry {
+        Ok(self.insert_entry(SeriesEntry {
             key: Arc::new(key),
             kind: point.sample.kind,
             identity: point.identity.into(),
@@ -187,7 +187,7 @@ impl SeriesIndex {
     }
 
     /// Stores an entry in a free slot and returns its ID.
-    fn put(&mut self, entry: SeriesEntry) -> SeriesId {
+    fn insert_entry(&mut self, entry: SeriesEntry) -> SeriesId {
         let id = self.free.pop().unwrap_or_else(|| {
             self.entries.push(None);
             let index = u32::try_from(self.entries.len() - 1);
@@ -225,7 +225,7 @@ impl SeriesIndex {
 
     /// Updates a series' export timing, using its summary of a closed window and the time of its newest
     /// sample in that window.
-    pub(crate) fn note_export(
+    pub(crate) fn record_export_timing(
         &mut self,
         id: SeriesId,
         time: UnixMillis,
@@ -233,8 +233,12 @@ impl SeriesIndex {
         window: Millis,
     ) {
         if let Some(entry) = self.entries.get_mut(id.0 as usize).and_then(Option::as_mut) {
-            let cadence =
-                Cadence::updated_with_sample(entry.cadence.as_deref().copied(), time, summary, window);
+            let cadence = SeriesExportState::updated_with_sample(
+                entry.cadence.as_deref().copied(),
+                time,
+                summary,
+                window,
+            );
             **entry.cadence.get_or_insert_with(|| Box::new(cadence)) = cadence;
         }
     }

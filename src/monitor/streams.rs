@@ -121,7 +121,7 @@ impl Streams {
         index: &SeriesIndex,
     ) -> (Option<Amount>, bool) {
         let ((series, start), mut had_baseline) = (key, true);
-        let mut samples = reported.samples.by_time().peekable();
+        let mut samples = reported.samples.values_by_time().peekable();
         let mut position = match self.positions.get(&key) {
             Some(position) => position.clone(),
             None if start >= self.started_at && start > index.latest_evicted_start(series) => {
@@ -182,7 +182,7 @@ impl Streams {
             return forgotten;
         }
         let (mut streams, mut buckets) = (0, 0);
-        for (key, held) in self.by_retention_priority(index) {
+        for (key, held) in self.streams_by_retention_priority(index) {
             streams += 1;
             buckets += held;
             if streams <= most && buckets <= most_buckets {
@@ -200,7 +200,7 @@ impl Streams {
     /// Returns every cumulative stream with its bucket count, ordered so that the streams to evict first come
     /// last. Within a source, the most recently active streams come first. Sources are interleaved so that
     /// each keeps a similar amount of memory.
-    fn by_retention_priority(&self, index: &SeriesIndex) -> Vec<(StreamKey, usize)> {
+    fn streams_by_retention_priority(&self, index: &SeriesIndex) -> Vec<(StreamKey, usize)> {
         // Compare series by key, because their IDs depend on arrival order.
         let name = |series| index.entry(series).map(|entry| (&*entry.key, entry.kind));
         let source = |series| index.entry(series).map(|entry| &entry.key.source);

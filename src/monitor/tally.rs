@@ -84,7 +84,7 @@ impl IngestTally {
     }
 
     /// Adds `points` to a source's count of accepted points.
-    pub(crate) fn accept(&mut self, source: &str, has_series: bool, points: u64) {
+    pub(crate) fn count_accepted(&mut self, source: &str, has_series: bool, points: u64) {
         if has_series
             && !self.by_source.contains_key(source)
             && let Ok(source) = SourceId::new(source)
@@ -101,7 +101,7 @@ impl IngestTally {
         }
     }
 
-    pub(crate) fn refuse(&mut self, source: Option<&SourceId>, reason: RefusalReason, points: u64) {
+    pub(crate) fn count_refused(&mut self, source: Option<&SourceId>, reason: RefusalReason, points: u64) {
         *self.counts_mut(source).refused.entry(reason).or_default() += points;
     }
 

@@ -33,7 +33,7 @@ fn parameters() -> MonitorParameters {
     }
 }
 
-fn series(name: &str) -> SeriesKey {
+fn series_key(name: &str) -> SeriesKey {
     SeriesKey {
         source: SourceId::new("airflow").expect("it is a valid name"),
         name: name.to_owned(),
@@ -42,7 +42,7 @@ fn series(name: &str) -> SeriesKey {
     }
 }
 
-fn at(millis: u64) -> UnixNanos {
+fn time_after_start(millis: u64) -> UnixNanos {
     UnixNanos::from_millis(STARTED_AT.plus(Millis::new(millis)))
 }
 
@@ -50,19 +50,19 @@ fn amount(value: i64) -> Amount {
     Amount::new(Quantity::from_i64(value), Quantity::ZERO)
 }
 
-fn cumulative(start: UnixNanos, time_ms: u64, value: i64) -> MetricSample {
+fn cumulative_sample(start: UnixNanos, time_ms: u64, value: i64) -> MetricSample {
     let measure = SampleValue::Growth(Temporality::Cumulative, amount(value));
-    MetricSample { kind: MetricKind::RisingSum, start, time: at(time_ms), measure }
+    MetricSample { kind: MetricKind::RisingSum, start, time: time_after_start(time_ms), measure }
 }
 
 fn gauge_sample(time_ms: u64, value: i64) -> MetricSample {
     let measure = SampleValue::Level(Quantity::from_i64(value));
-    MetricSample { kind: MetricKind::Gauge, start: UnixNanos::ZERO, time: at(time_ms), measure }
+    MetricSample { kind: MetricKind::Gauge, start: UnixNanos::ZERO, time: time_after_start(time_ms), measure }
 }
 
 fn batch(samples: &[(&str, MetricSample)]) -> Batch {
     let mut batch = Batch::default();
-    samples.iter().for_each(|(name, sample)| batch.push(&series(name), sample.clone()));
+    samples.iter().for_each(|(name, sample)| batch.push(&series_key(name), sample.clone()));
     batch
 }
 
@@ -77,13 +77,13 @@ fn ingest_and_close(samples: &[(&str, MetricSample)], windows: u64) -> Vec<Windo
     (0..windows).map(|offset| monitor.close(window(offset)).expect("windows close in order")).collect()
 }
 
-fn increases(samples: &[(&str, MetricSample)], windows: u64) -> Vec<Option<i64>> {
+fn increases_per_window(samples: &[(&str, MetricSample)], windows: u64) -> Vec<Option<i64>> {
     ingest_and_close(samples, windows).iter().map(increase_of).collect()
 }
 
 /// Returns the increase of the series `m`. A lower bound of zero is treated as unknown.
 fn increase_of(closed: &WindowResult) -> Option<i64> {
-    match closed.summary.series.get(&series("m")) {
+    match closed.summary.series.get(&series_key("m")) {
         Some(SeriesSummary::Increase { increase: Quantity::ZERO, samples: 0 }) => None,
         Some(SeriesSummary::Increase { increase, .. }) => increase.to_i64(),
         Some(
@@ -95,45 +95,49 @@ fn increase_of(closed: &WindowResult) -> Option<i64> {
 
 #[test]
 fn a_stream_that_started_with_the_monitor_counts_from_its_first_value() {
-    let samples = [("m", cumulative(at(0), 5_000, 3)), ("m", cumulative(at(0), 15_000, 7))];
-    assert_eq!(increases(&samples, 3), [Some(3), Some(4), None]);
+    let samples = [
+        ("m", cumulative_sample(time_after_start(0), 5_000, 3)),
+        ("m", cumulative_sample(time_after_start(0), 15_000, 7)),
+    ];
+    assert_eq!(increases_per_window(&samples, 3), [Some(3), Some(4), None]);
 }
 
 #[test]
 fn a_stream_that_is_older_than_the_monitor_counts_from_its_second_value() {
     let before = UnixNanos::from_millis(STARTED_AT.minus(Millis::new(1)));
     for start in [before, UnixNanos::ZERO] {
-        let samples = [("m", cumulative(start, 5_000, 300)), ("m", cumulative(start, 15_000, 304))];
-        assert_eq!(increases(&samples, 2), [None, Some(4)]);
+        let samples =
+            [("m", cumulative_sample(start, 5_000, 300)), ("m", cumulative_sample(start, 15_000, 304))];
+        assert_eq!(increases_per_window(&samples, 2), [None, Some(4)]);
     }
 }
 
 #[test]
 fn streams_of_one_series_with_different_start_times_are_summed() {
     let samples = [
-        ("m", cumulative(at(1_000), 2_000, 1)),
-        ("m", cumulative(at(3_000), 4_000, 1)),
-        ("m", cumulative(at(5_000), 6_000, 1)),
+        ("m", cumulative_sample(time_after_start(1_000), 2_000, 1)),
+        ("m", cumulative_sample(time_after_start(3_000), 4_000, 1)),
+        ("m", cumulative_sample(time_after_start(5_000), 6_000, 1)),
     ];
-    assert_eq!(increases(&samples, 1), [Some(3)]);
+    assert_eq!(increases_per_window(&samples, 1), [Some(3)]);
 }
 
 #[test]
 fn a_cumulative_value_that_decreases_becomes_the_new_baseline() {
     let samples = [
-        ("m", cumulative(at(0), 1_000, 10)),
-        ("m", cumulative(at(0), 2_000, 2)),
-        ("m", cumulative(at(0), 3_000, 5)),
-        ("m", cumulative(at(0), 13_000, 6)),
+        ("m", cumulative_sample(time_after_start(0), 1_000, 10)),
+        ("m", cumulative_sample(time_after_start(0), 2_000, 2)),
+        ("m", cumulative_sample(time_after_start(0), 3_000, 5)),
+        ("m", cumulative_sample(time_after_start(0), 13_000, 6)),
     ];
-    assert_eq!(increases(&samples, 2), [Some(13), Some(1)]);
+    assert_eq!(increases_per_window(&samples, 2), [Some(13), Some(1)]);
 }
 
 #[test]
 fn a_decrease_in_a_single_process_counter_is_a_reset() {
     let alone = |time_ms, value| MetricSample {
         measure: SampleValue::Growth(Temporality::Restarting, amount(value)),
-        ..cumulative(UnixNanos::ZERO, time_ms, value)
+        ..cumulative_sample(UnixNanos::ZERO, time_ms, value)
     };
     let samples = [
         ("m", alone(1_000, 1_000)),
@@ -141,14 +145,14 @@ fn a_decrease_in_a_single_process_counter_is_a_reset() {
         ("m", alone(11_000, 40)),
         ("m", alone(12_000, 41)),
     ];
-    assert_eq!(increases(&samples, 2), [Some(7), Some(41)]);
+    assert_eq!(increases_per_window(&samples, 2), [Some(7), Some(41)]);
 }
 
 #[test]
 fn a_counter_decrease_is_a_reset_only_if_it_is_unambiguous() {
     let alone = |time_ms, value| MetricSample {
         measure: SampleValue::Growth(Temporality::Restarting, amount(value)),
-        ..cumulative(UnixNanos::ZERO, time_ms, value)
+        ..cumulative_sample(UnixNanos::ZERO, time_ms, value)
     };
     // Each row has the values that follow a value of 1,000, and the expected increase.
     let rows: [(&[i64], Option<i64>); 5] = [
@@ -162,25 +166,26 @@ fn a_counter_decrease_is_a_reset_only_if_it_is_unambiguous() {
         let later =
             values.iter().zip(1_u64..).map(|(value, second)| ("m", alone(10_000 + second * 1_000, *value)));
         let samples: Vec<_> = std::iter::once(("m", alone(1_000, 1_000))).chain(later).collect();
-        assert_eq!(increases(&samples, 2), [None, rise], "{values:?}");
+        assert_eq!(increases_per_window(&samples, 2), [None, rise], "{values:?}");
     }
 }
 
 #[test]
-fn resends_count_once() {
+fn resent_samples_are_counted_only_once() {
     let delta = |start, time_ms, value| MetricSample {
         measure: SampleValue::Growth(Temporality::Delta, amount(value)),
-        ..cumulative(start, time_ms, value)
+        ..cumulative_sample(start, time_ms, value)
     };
-    let deltas = [("m", delta(at(0), 1_000, 4)), ("m", delta(at(1_000), 2_000, 5))];
-    assert_eq!(increases(&[deltas.clone(), deltas].concat(), 1), [Some(9)]);
+    let deltas =
+        [("m", delta(time_after_start(0), 1_000, 4)), ("m", delta(time_after_start(1_000), 2_000, 5))];
+    assert_eq!(increases_per_window(&[deltas.clone(), deltas].concat(), 1), [Some(9)]);
 
     let levels =
         [("m", gauge_sample(1_000, 4)), ("m", gauge_sample(2_000, 2)), ("m", gauge_sample(1_000, 4))];
     let summary = &ingest_and_close(&levels, 1)[0].summary;
     let [last, min, sum, max] = [2, 2, 6, 4].map(Quantity::from_i64);
     let expected = SeriesSummary::Level { last, min, max, sum, samples: 2 };
-    assert_eq!(summary.series.get(&series("m")), Some(&expected));
+    assert_eq!(summary.series.get(&series_key("m")), Some(&expected));
 }
 
 #[test]
@@ -206,7 +211,7 @@ fn late_and_future_samples_are_refused_and_counted() {
 fn a_window_is_partial_if_the_monitor_started_during_it_or_lost_samples() {
     let mut monitor = Monitor::new(parameters(), STARTED_AT.plus(Millis::new(1)));
     let second = STARTED_AT.plus(Millis::from_secs(25));
-    monitor.note_gap(second, second);
+    monitor.record_overload(second, second);
     let partial = (0..4).map(|offset| monitor.close(window(offset)).map(|closed| closed.unseen.anything));
     assert_eq!(partial.collect::<Result<Vec<_>, _>>(), Ok(vec![true, false, true, false]));
 }
@@ -216,7 +221,7 @@ fn a_series_over_the_quota_is_refused_and_the_others_are_accepted() {
     let mut monitor = Monitor::new(parameters(), STARTED_AT);
     let mut many = Batch::default();
     for n in 0..=super::MAX_SERIES_PER_SOURCE {
-        many.push(&series(&format!("m{n}")), gauge_sample(1_000, 1));
+        many.push(&series_key(&format!("m{n}")), gauge_sample(1_000, 1));
     }
     let ingested = monitor.ingest(&many, STARTED_AT);
     assert_eq!(ingested.rejected, BTreeMap::from([(RefusalReason::TooManySeries, 1)]));
@@ -229,7 +234,7 @@ fn a_summary_always_fits_into_a_consensus_command() {
     let mut many = Batch::default();
     for n in 0..5_000 {
         let name = format!("{n}{}", "m".repeat(1_000));
-        many.push(&series(&name), gauge_sample(1_000, 1));
+        many.push(&series_key(&name), gauge_sample(1_000, 1));
     }
     assert_eq!(monitor.ingest(&many, STARTED_AT).accepted, 5_000);
     let closed = monitor.close(window(0)).expect("the window is open");
@@ -242,14 +247,14 @@ fn a_summary_always_fits_into_a_consensus_command() {
 #[test]
 fn a_series_idle_for_an_hour_is_evicted_and_not_counted_twice() {
     let mut monitor = Monitor::new(parameters(), STARTED_AT);
-    monitor.ingest(&batch(&[("m", cumulative(at(1), 1_000, 5))]), STARTED_AT);
+    monitor.ingest(&batch(&[("m", cumulative_sample(time_after_start(1), 1_000, 5))]), STARTED_AT);
     monitor.close(window(0)).expect("the window is open");
     assert_eq!((monitor.series_count(), monitor.stream_count()), (1, 1));
     monitor.close(window(361)).expect("the window is open");
     assert_eq!((monitor.series_count(), monitor.stream_count()), (0, 0));
     // The engine was disconnected in the meantime and now resumes.
     for (offset, value, rise) in [(362, 900, None), (363, 903, Some(3))] {
-        let sample = cumulative(at(1), offset * 10_000 + 1_000, value);
+        let sample = cumulative_sample(time_after_start(1), offset * 10_000 + 1_000, value);
         monitor.ingest(&batch(&[("m", sample)]), STARTED_AT.plus(WINDOW.times(offset)));
         let closed = monitor.close(window(offset)).expect("the window is open");
         assert_eq!(increase_of(&closed), rise);
@@ -265,23 +270,24 @@ fn streams_of_finished_tasks_are_evicted_after_an_hour_and_not_counted_again() {
         let closed = monitor.close(window(offset)).expect("windows close in order");
         (increase_of(&closed), monitor.stream_count())
     };
-    let task = |offset: u64| ("m", cumulative(at(offset * 10_000), offset * 10_000 + 1_000, 1));
+    let task =
+        |offset: u64| ("m", cumulative_sample(time_after_start(offset * 10_000), offset * 10_000 + 1_000, 1));
     for offset in 0..2 * hour {
         let (rise, streams) = close(offset, &[task(offset)]);
         assert_eq!(rise, Some(1), "each task counts once");
         assert!(streams as u64 <= hour + 1, "{streams} streams in window {offset}");
     }
-    let again = ("m", cumulative(at(0), 2 * hour * 10_000 + 1_000, 1));
+    let again = ("m", cumulative_sample(time_after_start(0), 2 * hour * 10_000 + 1_000, 1));
     assert_eq!(close(2 * hour, &[again]).0, None, "an evicted stream is not counted from zero");
 }
 
 #[test]
 fn a_series_with_two_kinds_has_one_reported_and_one_counted_as_omitted() {
-    let samples = [("m", cumulative(at(0), 1_000, 3)), ("m", gauge_sample(2_000, 8))];
+    let samples = [("m", cumulative_sample(time_after_start(0), 1_000, 3)), ("m", gauge_sample(2_000, 8))];
     for order in [[0, 1], [1, 0]] {
         let closed = &ingest_and_close(&order.map(|index: usize| samples[index].clone()), 1)[0];
         assert_eq!(closed.left_out, 1, "the omitted series is counted");
-        assert!(matches!(closed.summary.series.get(&series("m")), Some(SeriesSummary::Level { .. })));
+        assert!(matches!(closed.summary.series.get(&series_key("m")), Some(SeriesSummary::Level { .. })));
     }
 }
 
@@ -319,11 +325,15 @@ fn histogram(time_ms: u64, scale: i64, offset: i64, counts: &[u64]) -> MetricSam
         .expect("the buckets are valid");
     let amount = amount(counts.iter().sum::<u64>().try_into().expect("a small number"));
     let amount = Amount { buckets: Some(Arc::new(buckets)), ..amount };
-    MetricSample { kind: MetricKind::ExponentialHistogram, ..cumulative(at(0), time_ms, 0) }.with(amount)
+    MetricSample {
+        kind: MetricKind::ExponentialHistogram,
+        ..cumulative_sample(time_after_start(0), time_ms, 0)
+    }
+    .with_cumulative_amount(amount)
 }
 
 impl MetricSample {
-    fn with(self, amount: Amount) -> Self {
+    fn with_cumulative_amount(self, amount: Amount) -> Self {
         Self { measure: SampleValue::Growth(Temporality::Cumulative, amount), ..self }
     }
 }
@@ -339,7 +349,7 @@ fn a_downscaled_histogram_reports_only_the_new_observations_in_the_right_buckets
     ];
     let quantiles = ingest_and_close(&samples, 2).into_iter().map(|closed| {
         let Some(SeriesSummary::Distribution { count, buckets, .. }) =
-            closed.summary.series.get(&series("m"))
+            closed.summary.series.get(&series_key("m"))
         else {
             panic!("expected a distribution");
         };
@@ -356,7 +366,7 @@ fn a_downscaled_histogram_reports_only_the_new_observations_in_the_right_buckets
 /// values.
 fn any_samples() -> impl Strategy<Value = Vec<(&'static str, MetricSample)>> {
     let name = prop_oneof![Just("m"), Just("other")];
-    let start = prop_oneof![Just(UnixNanos::ZERO), Just(at(0)), Just(at(7_000))];
+    let start = prop_oneof![Just(UnixNanos::ZERO), Just(time_after_start(0)), Just(time_after_start(7_000))];
     let kind = prop_oneof![
         Just((MetricKind::Gauge, None)),
         Just((MetricKind::RisingSum, Some(Temporality::Cumulative))),
@@ -371,7 +381,7 @@ fn any_samples() -> impl Strategy<Value = Vec<(&'static str, MetricSample)>> {
                 Some(temporality) => SampleValue::Growth(temporality, amount),
             };
             // Use few distinct timestamps, so that some samples collide.
-            (name, MetricSample { kind, start, time: at(time_ms / 500 * 500), measure })
+            (name, MetricSample { kind, start, time: time_after_start(time_ms / 500 * 500), measure })
         },
     );
     prop::collection::vec(sample, 0..200)
@@ -408,7 +418,7 @@ proptest! {
     }
 
     #[test]
-    fn the_windows_of_a_rising_stream_add_up_to_its_last_value(
+    fn a_counters_increases_over_all_windows_add_up_to_its_last_value(
         steps in prop::collection::vec((1_u64..900, 0_i64..5), 1..60),
         limit in 1_usize..8,
     ) {
@@ -417,11 +427,11 @@ proptest! {
         for (pause, rise) in steps {
             time_ms += pause;
             value += rise;
-            samples.push(("m", cumulative(at(0), time_ms, value)));
+            samples.push(("m", cumulative_sample(time_after_start(0), time_ms, value)));
         }
         let total: Quantity = ingest_batches_and_close(&[samples], limit)
             .iter()
-            .filter_map(|closed| closed.summary.series.get(&series("m")))
+            .filter_map(|closed| closed.summary.series.get(&series_key("m")))
             .map(|summary| match summary {
                 SeriesSummary::Increase { increase, .. } => *increase,
                 SeriesSummary::Level { .. } | SeriesSummary::Distribution { .. } | SeriesSummary::Awaited(_) => Quantity::ZERO,

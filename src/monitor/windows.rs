@@ -248,7 +248,7 @@ impl PartitionWindows {
                 partial.insert(stream.0);
                 grow(stream.0, risen.unwrap_or_default(), 0);
             } else if let Some(risen) = risen {
-                grow(stream.0, risen, reported.samples.by_time().count());
+                grow(stream.0, risen, reported.samples.values_by_time().count());
             }
         }
         for (series, samples) in &window.deltas {
@@ -276,10 +276,12 @@ impl PartitionWindows {
 impl WindowSamples {
     fn split(&mut self, moved: &BTreeMap<SeriesId, SeriesId>) -> Self {
         let mut own = Self {
-            levels: split(&mut self.levels, |series| moved.get(series).copied()),
-            cumulative: split(&mut self.cumulative, |(series, start)| Some((*moved.get(series)?, *start))),
-            deltas: split(&mut self.deltas, |series| moved.get(series).copied()),
-            ended: split(&mut self.ended, |series| moved.get(series).copied()),
+            levels: extract_rekeyed_entries(&mut self.levels, |series| moved.get(series).copied()),
+            cumulative: extract_rekeyed_entries(&mut self.cumulative, |(series, start)| {
+                Some((*moved.get(series)?, *start))
+            }),
+            deltas: extract_rekeyed_entries(&mut self.deltas, |series| moved.get(series).copied()),
+            ended: extract_rekeyed_entries(&mut self.ended, |series| moved.get(series).copied()),
             held: 0,
             by_source: BTreeMap::new(),
         };
@@ -326,7 +328,10 @@ impl WindowSamples {
 }
 
 /// Removes the entries for which `moved` returns a new key, and returns them under those keys.
-fn split<K: Ord, V>(entries: &mut BTreeMap<K, V>, moved: impl Fn(&K) -> Option<K>) -> BTreeMap<K, V> {
+fn extract_rekeyed_entries<K: Ord, V>(
+    entries: &mut BTreeMap<K, V>,
+    moved: impl Fn(&K) -> Option<K>,
+) -> BTreeMap<K, V> {
     let taken = entries.extract_if(.., |key, _| moved(key).is_some());
     taken.filter_map(|(key, value)| Some((moved(&key)?, value))).collect()
 }

@@ -91,8 +91,10 @@ use quorate_types::{Digest, MAX_DOCUMENT_BYTES, Millis, TargetId};
 #[serde(rename_all = "snake_case")]
 pub enum PlanViolation {
     /// I1: the plan's version, cluster, epoch, cycle or time does not match the snapshot.
-    #[error("I1: the plan's version, cluster, epoch, cycle or time does not match the state snapshot that it \
-         was derived from")]
+    #[error(
+        "I1: the plan's version, cluster, epoch, cycle or time does not match the state snapshot that it \
+         was derived from"
+    )]
     Identity,
     /// I2: the target is missing from the genesis or the snapshot.
     #[error("I2: the plan's target is unknown")]
@@ -113,8 +115,10 @@ pub enum PlanViolation {
     #[error("I7: a state or retry period in the plan is outside the target's bounds")]
     Bounds,
     /// I8: the change exceeds the target's maximum step, or the retry overlaps the previous one.
-    #[error("I8: the change exceeds the target's maximum step, or the plan would retry failed tasks that an \
-         earlier plan already retried")]
+    #[error(
+        "I8: the change exceeds the target's maximum step, or the plan would retry failed tasks that an \
+         earlier plan already retried"
+    )]
     Step,
     /// I9: the rollback state differs from the precondition.
     #[error("I9: the rollback state differs from the precondition (the target's state before the plan)")]
@@ -135,8 +139,10 @@ pub enum PlanViolation {
     #[error("I14: the plan's limits differ from the target's")]
     Limits,
     /// I15: the policy is unknown, does not match the plan, or is still in cooldown.
-    #[error("I15: the plan's policy is unknown, has a different target or risk level than the plan, or is in \
-         cooldown")]
+    #[error(
+        "I15: the plan's policy is unknown, has a different target or risk level than the plan, or is in \
+         cooldown"
+    )]
     Policy,
     /// I16: the plan exceeds the maximum document size.
     #[error("I16: the plan exceeds the maximum document size")]
@@ -146,8 +152,10 @@ pub enum PlanViolation {
     Stopped,
     /// I18: the policy or its target is in shadow mode, or the policy lacks an independent witness (a second
     /// policy that confirms the symptom from another owner's data).
-    #[error("I18: the policy is in shadow mode, or has no `witness` policy that confirms the symptom from \
-         another owner's sources")]
+    #[error(
+        "I18: the policy is in shadow mode, or has no `witness` policy that confirms the symptom from \
+         another owner's sources"
+    )]
     Shadow,
     /// I19: the change exceeds the policy's maximum step.
     #[error("I19: the change exceeds the policy's maximum step")]
@@ -156,8 +164,10 @@ pub enum PlanViolation {
     #[error("I20: the policy is paused in the direction of this change")]
     Direction,
     /// I21: the plan is marked as a rollback but is not a valid one.
-    #[error("I21: the plan is marked as a rollback, but it does not undo the plan that made things worse, or \
-         no rollback is allowed")]
+    #[error(
+        "I21: the plan is marked as a rollback, but it does not undo the plan that made things worse, or \
+         no rollback is allowed"
+    )]
     TakesBack,
     /// I22: the policy keeps failing, has a plan that awaits evaluation, or has reached its hourly plan
     /// limit.
@@ -167,8 +177,10 @@ pub enum PlanViolation {
     )]
     PolicyBudget,
     /// I23: the change is within the policy's dead band, or exceeds its hourly slot budget.
-    #[error("I23: the change is smaller than the policy's `dead_band`, or exceeds the number of slots that the \
-         policy may add or remove per hour")]
+    #[error(
+        "I23: the change is smaller than the policy's `dead_band`, or exceeds the number of slots that the \
+         policy may add or remove per hour"
+    )]
     PolicySlots,
     /// I24: the plan moves the target in the opposite direction to an earlier plan before the policy's
     /// reversal delay has passed.
@@ -279,15 +291,18 @@ pub fn check_with(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), Vec<PlanV
         (PlanViolation::Identity, identity_matches_snapshot(plan, snapshot)),
         (PlanViolation::Order, plan.prev == state.newest_plan && plan.seq > state.newest_seq),
         (PlanViolation::Unconfirmed, snapshot.finality == Finality::Confirmed),
-        (PlanViolation::Kind, states(plan).iter().all(|state| is_of_kind(state, &target.kind))),
+        (
+            PlanViolation::Kind,
+            states_in_plan(plan).iter().all(|state| state_matches_kind(state, &target.kind)),
+        ),
         (
             PlanViolation::Precondition,
             plan.preconditions.state == state.state && plan.desired != plan.preconditions.state,
         ),
         (
             PlanViolation::Bounds,
-            in_bounds(plan.desired, &target.kind)
-                && in_bounds(plan.rollback, &target.kind)
+            is_within_bounds(plan.desired, &target.kind)
+                && is_within_bounds(plan.rollback, &target.kind)
                 && retry_period_is_allowed(plan, target),
         ),
         (PlanViolation::Step, step_is_allowed(plan, target)),
@@ -324,7 +339,7 @@ pub fn check_with(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), Vec<PlanV
         ),
         (
             PlanViolation::PolicyBudget,
-            takes_back || named.is_none_or(|policy| has_budget(policy, state, snapshot)),
+            takes_back || named.is_none_or(|policy| is_within_policy_plan_limits(policy, state, snapshot)),
         ),
         (
             PlanViolation::PolicySlots,
@@ -356,7 +371,8 @@ pub fn check_with(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), Vec<PlanV
         ),
         (
             PlanViolation::Restrained,
-            takes_back || named.is_none_or(|policy| is_unrestrained(plan, policy, target, snapshot)),
+            takes_back
+                || named.is_none_or(|policy| is_free_of_planning_restraints(plan, policy, target, snapshot)),
         ),
     ];
     let broken: Vec<PlanViolation> =
@@ -372,11 +388,11 @@ fn identity_matches_snapshot(plan: &Plan, snapshot: &Snapshot<'_>) -> bool {
         && plan.issued_at == snapshot.now
 }
 
-const fn states(plan: &Plan) -> [DesiredState; 3] {
+const fn states_in_plan(plan: &Plan) -> [DesiredState; 3] {
     [plan.desired, plan.preconditions.state, plan.rollback]
 }
 
-const fn is_of_kind(state: &DesiredState, kind: &TargetKind) -> bool {
+const fn state_matches_kind(state: &DesiredState, kind: &TargetKind) -> bool {
     match state {
         DesiredState::Slots { .. } => matches!(kind, TargetKind::Pool { .. }),
         DesiredState::Paused {} | DesiredState::Running {} => matches!(kind, TargetKind::Switch { .. }),
@@ -389,7 +405,7 @@ const fn is_of_kind(state: &DesiredState, kind: &TargetKind) -> bool {
 
 /// Returns whether a state is within the target's bounds. Also returns `true` for a state of the wrong kind,
 /// which invariant I5 rejects instead.
-fn in_bounds(state: DesiredState, kind: &TargetKind) -> bool {
+fn is_within_bounds(state: DesiredState, kind: &TargetKind) -> bool {
     match (state, kind) {
         (DesiredState::Slots { slots: amount }, TargetKind::Pool { min, max, .. })
         | (DesiredState::Number { value: amount }, TargetKind::Number { min, max, .. }) => {
@@ -631,7 +647,12 @@ fn cooldown_with_backoff(policy: &Policy, action: &PolicyAction, state: &TargetS
     if rest < hour { rest } else { hour }
 }
 
-fn is_unrestrained(plan: &Plan, policy: &Policy, target: &Target, snapshot: &Snapshot<'_>) -> bool {
+fn is_free_of_planning_restraints(
+    plan: &Plan,
+    policy: &Policy,
+    target: &Target,
+    snapshot: &Snapshot<'_>,
+) -> bool {
     let Restraints { targets, halts, answered } = &snapshot.restraints;
     let is_halted = policy.name.split_once('@').is_some_and(|(template, _)| halts.contains_key(template));
     let is_fallback = plan.reason == PlanReason::Fallback;
@@ -667,7 +688,7 @@ fn is_valid_rollback(
     })
 }
 
-fn has_budget(policy: &Policy, state: &TargetState, snapshot: &Snapshot<'_>) -> bool {
+fn is_within_policy_plan_limits(policy: &Policy, state: &TargetState, snapshot: &Snapshot<'_>) -> bool {
     let Some(most) = policy.action.as_ref().map(|action| action.controls.plans_per_hour) else {
         return true;
     };
@@ -677,7 +698,7 @@ fn has_budget(policy: &Policy, state: &TargetState, snapshot: &Snapshot<'_>) -> 
 }
 
 /// Returns the amounts added and removed by going from one state to another, for pools and numbers.
-fn added_and_removed(from: DesiredState, to: DesiredState) -> (u64, u64) {
+fn amounts_added_and_removed(from: DesiredState, to: DesiredState) -> (u64, u64) {
     match (from, to) {
         (DesiredState::Slots { slots: from }, DesiredState::Slots { slots: to })
         | (DesiredState::Number { value: from }, DesiredState::Number { value: to }) => {
@@ -690,14 +711,14 @@ fn added_and_removed(from: DesiredState, to: DesiredState) -> (u64, u64) {
 
 fn is_within_slot_limits(plan: &Plan, policy: &Policy, state: &TargetState, snapshot: &Snapshot<'_>) -> bool {
     let Some(controls) = policy.action.as_ref().map(|action| &action.controls) else { return true };
-    let (mut added, mut taken) = added_and_removed(plan.preconditions.state, plan.desired);
+    let (mut added, mut taken) = amounts_added_and_removed(plan.preconditions.state, plan.desired);
     let band = |moved: u64, of: &DirectionLimits| moved > 0 && moved < u64::from(of.dead_band);
     if band(added, &controls.up) || band(taken, &controls.down) {
         return false;
     }
     for logged in &state.recent_plans {
         let counts = logged.policy == policy.name && snapshot.now.since(logged.at) < Millis::from_secs(3600);
-        let (more, fewer) = if counts { added_and_removed(logged.from, logged.to) } else { (0, 0) };
+        let (more, fewer) = if counts { amounts_added_and_removed(logged.from, logged.to) } else { (0, 0) };
         // The budget used in the opposite direction does not affect this plan.
         added += if added > 0 { more } else { 0 };
         taken += if taken > 0 { fewer } else { 0 };
@@ -712,9 +733,9 @@ fn may_reverse_direction(
     state: &TargetState,
     snapshot: &Snapshot<'_>,
 ) -> bool {
-    let (added, taken) = added_and_removed(plan.preconditions.state, plan.desired);
+    let (added, taken) = amounts_added_and_removed(plan.preconditions.state, plan.desired);
     state.recent_plans.iter().all(|logged| {
-        let (more, fewer) = added_and_removed(logged.from, logged.to);
+        let (more, fewer) = amounts_added_and_removed(logged.from, logged.to);
         let ago = snapshot.now.since(logged.at);
         let turns_up = added > 0 && fewer > 0 && ago < controls.up.after_reversal;
         let turns_down = taken > 0 && more > 0 && ago < controls.down.after_reversal;
@@ -799,12 +820,12 @@ fn may_fall_back(plan: &Plan, policy: &Policy, state: &TargetState, snapshot: &S
 }
 
 fn is_within_policy_step(plan: &Plan, controls: &PolicyControls) -> bool {
-    let (added, taken) = added_and_removed(plan.preconditions.state, plan.desired);
+    let (added, taken) = amounts_added_and_removed(plan.preconditions.state, plan.desired);
     controls.max_step.is_none_or(|most| added.max(taken) <= u64::from(most))
 }
 
 fn is_direction_allowed(plan: &Plan, controls: &PolicyControls) -> bool {
-    let (added, taken) = added_and_removed(plan.preconditions.state, plan.desired);
+    let (added, taken) = amounts_added_and_removed(plan.preconditions.state, plan.desired);
     (added == 0 || controls.up.way == DirectionState::Open)
         && (taken == 0 || controls.down.way == DirectionState::Open)
 }

@@ -37,7 +37,7 @@ pub(crate) fn check_cooldowns(
     }
     let of_policy =
         || state.recent_plans.iter().filter(|plan| plan.policy == policy.name).map(|plan| plan.at);
-    let cooldown = with_jitter(action.cooldown.times(1 << failures), window, state, target);
+    let cooldown = cooldown_with_jitter(action.cooldown.times(1 << failures), window, state, target);
     if let Some(until) = of_policy().max().map(|at| at.plus(cooldown)).filter(|until| now < *until) {
         return Err(match failures {
             0 => HoldReason::PolicyCooldown { until },
@@ -49,7 +49,7 @@ pub(crate) fn check_cooldowns(
         return Err(HoldReason::Judging { by: judging.by });
     }
     let of_any = || state.recent_plans.iter().map(|plan| plan.at);
-    let cooldown = with_jitter(target.cooldown, window, state, target);
+    let cooldown = cooldown_with_jitter(target.cooldown, window, state, target);
     if let Some(until) = of_any().max().map(|at| at.plus(cooldown)).filter(|until| now < *until) {
         return Err(HoldReason::TargetCooldown { until });
     }
@@ -62,7 +62,7 @@ pub(crate) fn check_cooldowns(
 
 /// Returns the cooldown extended by jitter, in whole windows, derived from the target's newest plan
 /// (PLAN-25).
-fn with_jitter(rest: Millis, window: Millis, state: &TargetState, target: &Target) -> Millis {
+fn cooldown_with_jitter(rest: Millis, window: Millis, state: &TargetState, target: &Target) -> Millis {
     let drawn = Digest::of_value(&(&target.id, state.newest_seq, state.newest_plan));
     let parts = u64::from(drawn.as_bytes()[0]);
     let longer = rest.as_millis().saturating_mul(parts) / 1024;

@@ -74,7 +74,7 @@ pub fn plan(snapshot: &Snapshot<'_>, findings: &[Finding]) -> PlanningResult {
     for (index, policy) in cycle.policies_by_priority() {
         let decision = match cycle.decide(index, policy) {
             Ok((PolicyOutput::Plan(plan), decision)) => {
-                cycle.claim_target(&plan.target, policy);
+                cycle.mark_target_as_planned(&plan.target, policy);
                 planned.plans.push(plan);
                 decision
             }
@@ -148,7 +148,7 @@ impl<'a> CyclePlanner<'a> {
         self.by_policy.get(policy).into_iter().flatten().copied()
     }
 
-    fn evidence(&self) -> Digest {
+    fn evidence_digest(&self) -> Digest {
         let encode = || {
             let bundle = EvidenceBundle::encode(self.snapshot, self.findings);
             (Digest::of(&bundle), bundle)
@@ -161,7 +161,7 @@ impl<'a> CyclePlanner<'a> {
     }
 
     /// Records that the target has its plan for this cycle (PLAN-1 and PLAN-22).
-    fn claim_target(&mut self, target: &TargetId, by: &'a Policy) {
+    fn mark_target_as_planned(&mut self, target: &TargetId, by: &'a Policy) {
         self.claimed_targets.insert(target.clone(), by);
         let changed =
             self.snapshot.targets.get_key_value(target).filter(|(_, state)| !is_notification_target(state));
@@ -180,22 +180,23 @@ impl<'a> CyclePlanner<'a> {
                 .as_ref()
                 .map_or(0, |it| restraint::restraints_for_action(self.snapshot, it).unapplied)
         };
-        policies.sort_by_cached_key(|(_, policy)| (unapplied(policy), self.rank(policy))); // PLAN-34
+        policies.sort_by_cached_key(|(_, policy)| (unapplied(policy), self.priority_key(policy))); // PLAN-34
         policies
     }
 
     /// Returns the key that orders policies for planning, lowest first. Policies with a plan to roll back
     /// come first. Ties go to the policy with fewer consecutive plans that made things worse.
-    fn rank(&self, policy: &Policy) -> (bool, u32) {
+    fn priority_key(&self, policy: &Policy) -> (bool, u32) {
         let state = policy.action.as_ref().and_then(|action| self.snapshot.targets.get(&action.target));
         let record = state.and_then(|state| state.records.get(&policy.name));
         (self.failed_plan(policy).is_none(), record.map_or(0, |record| record.failures_in_a_row))
     }
 
     /// Checks that no other policy has already made a plan for the same target in this cycle (PLAN-1).
-    fn check_unclaimed(&self, policy: &Policy, plan: &Plan) -> Result<(), HoldReason> {
+    fn check_target_has_no_plan(&self, policy: &Policy, plan: &Plan) -> Result<(), HoldReason> {
         let Some(first) = self.claimed_targets.get(&plan.target) else { return Ok(()) };
-        let ((first_is_idle, first_failed), (is_idle, failed)) = (self.rank(first), self.rank(policy));
+        let ((first_is_idle, first_failed), (is_idle, failed)) =
+            (self.priority_key(first), self.priority_key(policy));
         let because = if is_idle && !first_is_idle {
             Precedence::TakesBack
         } else if first_failed < failed {
@@ -234,7 +235,7 @@ impl<'a> CyclePlanner<'a> {
     ) -> Result<(PolicyOutput, PolicyDecision), Box<PolicyDecision>> {
         match self.failed_plan(policy) {
             Some(failed) => self.roll_back(policy, failed),
-            None => self.act(index, policy),
+            None => self.plan_for_symptom(index, policy),
         }
     }
 
@@ -260,14 +261,14 @@ impl<'a> CyclePlanner<'a> {
     }
 
     /// Builds a plan for the policy's symptom. In shadow mode the plan is only reported, not signed.
-    fn act(
+    fn plan_for_symptom(
         &self,
         index: usize,
         policy: &Policy,
     ) -> Result<(PolicyOutput, PolicyDecision), Box<PolicyDecision>> {
         let (reason, finding) = self.actionable_finding(index, policy)?;
         let action = policy.action.as_ref().ok_or(PolicyDecision::Found)?; // PLAN-3
-        self.witnesses_agree(action)?;
+        self.check_witness_findings(action)?;
         let (target, state) = self.target(action)?;
         // PLAN-29: a plan that needs approval waits for pending approvals and evaluations.
         if let Some(until) = self.snapshot.awaiting.get(&target.id)
@@ -305,7 +306,7 @@ impl<'a> CyclePlanner<'a> {
         if !violations.is_empty() {
             return Err(HoldReason::Rejected { violations }.into());
         }
-        self.check_unclaimed(policy, &plan)?;
+        self.check_target_has_no_plan(policy, &plan)?;
         let (target, from, to) = (plan.target.clone(), plan.preconditions.state, plan.desired);
         match shadow {
             None => Ok((PolicyOutput::Plan(plan), PolicyDecision::Fired { target, from, to, limited_by })),
@@ -313,7 +314,7 @@ impl<'a> CyclePlanner<'a> {
             Some(why) => {
                 let decision = PolicyDecision::Advised { target, from, to, limited_by, why };
                 let standing = state.advice.get(&policy.name).and_then(|record| record.standing.as_ref());
-                if standing.is_some_and(|standing| matches_pending_advice(standing, from, to)) {
+                if standing.is_some_and(|standing| matches_pending_shadow_plan(standing, from, to)) {
                     Err(decision.into())
                 } else {
                     Ok((PolicyOutput::Advice(Advice::new(plan)), decision))
@@ -341,7 +342,7 @@ impl<'a> CyclePlanner<'a> {
 
     /// Checks that every witness (another policy that must confirm the symptom) has a proven finding in this
     /// window (PLAN-27).
-    fn witnesses_agree(&self, action: &PolicyAction) -> Result<(), HoldReason> {
+    fn check_witness_findings(&self, action: &PolicyAction) -> Result<(), HoldReason> {
         let sees = |witness: &String| {
             self.findings_of(witness).any(|finding| {
                 finding.window == self.snapshot.window && finding.symptom.certainty() == Certainty::Proven
@@ -382,7 +383,7 @@ impl<'a> CyclePlanner<'a> {
             .or_else(|| own.first())
             .copied();
         let Some(finding) = chosen else {
-            return Err(PolicyDecision::Quiet { why: self.quiet_reason(index, policy) }.into());
+            return Err(PolicyDecision::Quiet { why: self.reason_for_no_finding(index, policy) }.into());
         };
         let reason = match finding.symptom {
             Symptom::Threshold => PlanReason::Threshold,
@@ -411,13 +412,13 @@ impl<'a> CyclePlanner<'a> {
         }
     }
 
-    fn quiet_reason(&self, index: usize, policy: &Policy) -> QuietReason {
+    fn reason_for_no_finding(&self, index: usize, policy: &Policy) -> QuietReason {
         if let Condition::Expression { expression, .. } = &policy.condition {
-            return self.expression_quiet_reason(index, expression);
+            return self.expression_no_finding_reason(index, expression);
         }
         let needs_interval =
             matches!(policy.condition, Condition::Absence { .. } | Condition::Inactivity { .. });
-        let read = self.snapshot.genesis.readings_of(index, &self.snapshot.readings);
+        let read = self.snapshot.genesis.readings_for_policy(index, &self.snapshot.readings);
         if read.iter().any(|reading| matches!(reading, IndicatorReading::NoSamples { since: None, .. })) {
             return QuietReason::NeverSeen;
         }
@@ -438,8 +439,8 @@ impl<'a> CyclePlanner<'a> {
     }
 
     /// Returns why an expression has no finding, naming the subexpression that has no value if there is one.
-    fn expression_quiet_reason(&self, index: usize, expression: &Expression) -> QuietReason {
-        let readings = self.snapshot.genesis.readings_of(index, &self.snapshot.readings);
+    fn expression_no_finding_reason(&self, index: usize, expression: &Expression) -> QuietReason {
+        let readings = self.snapshot.genesis.readings_for_policy(index, &self.snapshot.readings);
         let inputs: Vec<_> = readings.iter().map(|reading| reading.value().map(Into::into)).collect();
         let found = |name: &str| {
             Truth::from_finding(self.findings_of(name).find(|finding| finding.window == self.snapshot.window))
@@ -517,9 +518,13 @@ impl<'a> CyclePlanner<'a> {
             rollback: state.state,
             limits: target.kind.limits(),
             // PLAN-29: the evaluation period starts after the approval period.
-            verify: verification_for(policy, reason, snapshot.now.plus(waits).plus(action.verify_within))?,
+            verify: build_plan_verification(
+                policy,
+                reason,
+                snapshot.now.plus(waits).plus(action.verify_within),
+            )?,
             on_stale: action.on_stale,
-            evidence: self.evidence(),
+            evidence: self.evidence_digest(),
             policy: Digest::of_value(policy),
             risk: action.risk,
             reason,
@@ -533,7 +538,7 @@ const fn is_notification_target(state: &TargetState) -> bool {
 
 /// Returns whether the shadow-mode plan that awaits evaluation proposes the same state change (PLAN-12). Any
 /// two retries count as the same, because each retry period ends at its own issue time.
-fn matches_pending_advice(standing: &PendingAdvice, from: DesiredState, to: DesiredState) -> bool {
+fn matches_pending_shadow_plan(standing: &PendingAdvice, from: DesiredState, to: DesiredState) -> bool {
     let is_retry = |state| match state {
         DesiredState::Retried { .. } => true,
         DesiredState::Slots { .. }
@@ -575,7 +580,7 @@ fn needs_retry(finding: &Finding, policy: &Policy, snapshot: &Snapshot<'_>) -> b
     is_earlier && can_act && close > until && snapshot.now.since(close) < *within
 }
 
-fn verification_for(
+fn build_plan_verification(
     policy: &Policy,
     reason: PlanReason,
     by: UnixMillis,

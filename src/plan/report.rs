@@ -343,7 +343,9 @@ impl fmt::Display for PolicyDecision {
                 let why = match why {
                     ShadowReason::Mode => "",
                     ShadowReason::Target => " (set by the target's `mode`)",
-                    ShadowReason::Unwitnessed => " (acting requires a `witness` policy that reads another owner's sources)",
+                    ShadowReason::Unwitnessed => {
+                        " (acting requires a `witness` policy that reads another owner's sources)"
+                    }
                 };
                 write!(
                     f,
@@ -400,13 +402,18 @@ impl fmt::Display for HoldReason {
     #[expect(clippy::too_many_lines, reason = "one arm for each reason")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Disputed => f.write_str("the value is known only as a range, and only part of that range meets the policy's \
-                 condition"),
+            Self::Disputed => f.write_str(
+                "the value is known only as a range, and only part of that range meets the policy's \
+                 condition",
+            ),
             Self::Unconfirmed => f.write_str("too few replica reports confirm this window"),
             Self::Withheld => f.write_str("this kind of detector has reached its limit of findings per hour"),
             Self::Unwitnessed { by } => {
-                write!(f, "its witness policy {by} must confirm the symptom, but has no definite finding in this \
-                     window")
+                write!(
+                    f,
+                    "its witness policy {by} must confirm the symptom, but has no definite finding in this \
+                     window"
+                )
             }
             Self::Awaiting { until } => {
                 write!(f, "the target's newest plan is waiting for operator approval until {}", Utc(*until))
@@ -437,10 +444,10 @@ impl fmt::Display for HoldReason {
                     Utc(*until)
                 )
             }
-            Self::SlotsPerHour { until: None } => {
-                f.write_str("the policy's hourly limit for this direction (`up_per_hour` or `down_per_hour`) is \
-                     zero")
-            }
+            Self::SlotsPerHour { until: None } => f.write_str(
+                "the policy's hourly limit for this direction (`up_per_hour` or `down_per_hour`) is \
+                     zero",
+            ),
             Self::Reversal { until } => {
                 write!(
                     f,
@@ -536,10 +543,10 @@ impl fmt::Display for HoldReason {
                     Utc(*until)
                 )
             }
-            Self::Answered => {
-                f.write_str("the events counted since the target's last change are too few to reach the policy's \
-                     threshold again")
-            }
+            Self::Answered => f.write_str(
+                "the events counted since the target's last change are too few to reach the policy's \
+                     threshold again",
+            ),
             Self::Rejected { violations } => {
                 f.write_str("the safety checker refused the plan: ")?;
                 for (index, violation) in violations.iter().enumerate() {

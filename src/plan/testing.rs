@@ -113,13 +113,13 @@ pub(crate) fn backlog_genesis() -> Genesis {
     genesis(vec![target("pool", POOL)], vec![policy("backlog", "pool", ActionKind::AddSlots(3))])
 }
 
-pub(crate) fn owner(number: u8) -> String {
+pub(crate) fn owner_name(number: u8) -> String {
     format!("owner-{number}")
 }
 
 /// Returns the `backlog` genesis with a high-risk policy. The policy's witness (a second policy that must
 /// also show a symptom) reads another owner's source, and operators have ten minutes to approve.
-pub(crate) fn witnessed_backlog() -> Genesis {
+pub(crate) fn high_risk_backlog_genesis() -> Genesis {
     let mut genesis = backlog_genesis();
     let source = |name| SourceId::new(name).expect("a valid name");
     let mut witness = policy("complaints", "pool", ActionKind::AddSlots(3));
@@ -134,8 +134,8 @@ pub(crate) fn witnessed_backlog() -> Genesis {
         Approvals { needed: 2, within: Millis::from_secs(600), of_owner: OwnersApproval::Optional };
     genesis.policies.push(witness);
     genesis.sources = vec![
-        BoundSource { id: source("airflow"), owner: owner(0) },
-        BoundSource { id: source("desk"), owner: owner(1) },
+        BoundSource { id: source("airflow"), owner: owner_name(0) },
+        BoundSource { id: source("desk"), owner: owner_name(1) },
     ];
     genesis
 }

@@ -25,8 +25,10 @@ pub enum WitnessError {
     )]
     NoWitness,
     /// A series does not name its source, so it could come from any source.
-    #[error("a series of policy {policy} names no `source`, so its owner cannot be determined; set `source` on \
-         the series")]
+    #[error(
+        "a series of policy {policy} names no `source`, so its owner cannot be determined; set `source` on \
+         the series"
+    )]
     AnySource {
         /// The policy that reads the series without a source: either the policy being checked or one of its
         /// `witness` policies.
@@ -42,8 +44,10 @@ pub enum WitnessError {
     },
     /// The policy and its witnesses (the policies that must confirm its symptom) read sources of the same
     /// owner, so they are not independent.
-    #[error("the policy and its `witness` policy both read sources owned by {owner}, so that owner alone could \
-         trigger a plan; use a `witness` policy that reads another owner's sources")]
+    #[error(
+        "the policy and its `witness` policy both read sources owned by {owner}, so that owner alone could \
+         trigger a plan; use a `witness` policy that reads another owner's sources"
+    )]
     SameOwner {
         /// The owner whose sources both the policy and its witness policy read.
         owner: String,
@@ -128,7 +132,7 @@ mod tests {
 
     /// Sources a and b belong to one owner, c belongs to another, and d has no owner.
     #[test]
-    fn above_low_risk_a_policy_needs_a_witness_of_another_owner() {
+    fn a_policy_above_low_risk_needs_confirmation_from_another_owners_source() {
         let bound = [("a", "owner-0"), ("b", "owner-0"), ("c", "owner-1")];
         let sources = bound.map(|(id, owner)| BoundSource { id: source(id), owner: owner.to_owned() });
         let same = || Err(WitnessError::SameOwner { owner: "owner-0".to_owned() });

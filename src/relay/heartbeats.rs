@@ -99,7 +99,7 @@ pub(crate) async fn run(parts: HeartbeatParts) {
     let mut delivery = DeliveryTracker::new(wall_clock());
     let mut lost_before = BTreeMap::new();
     loop {
-        carried.with_sources(|sources| delivery.note_topic(sources));
+        carried.with_sources(|sources| delivery.copy_topic_position(sources));
         let Ok(ReplicaProgress { at, durable, clients }) = writer.progress(replica_index).await else {
             return;
         };

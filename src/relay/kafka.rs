@@ -265,7 +265,7 @@ impl TopicReader {
                 );
             }
             if let Some(attempt) = attempt.or_else(|| self.breaker.try_start()) {
-                attempt.failed(failure, None);
+                attempt.record_failure(failure, None);
             }
         }
     }
@@ -303,7 +303,7 @@ impl TopicReader {
             }
             self.delivery.with_sources(|carried| carried.record_topic_position(asked_at));
             if let Some(attempt) = attempt.take() {
-                attempt.succeeded();
+                attempt.record_success();
                 tracing::info!(
                     target: LOG_TARGET,
                     topic = self.topic.settings.name,

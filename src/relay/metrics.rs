@@ -160,13 +160,13 @@ fn encode_replicas(
     let mut family = encoder.encode_descriptor("lag_seconds", help, None, MetricType::Gauge)?;
     for replica in replicas {
         let gauge = Gauge::<f64, std::sync::atomic::AtomicU64>::default();
-        gauge.set(seconds(replica.lag_ms));
+        gauge.set(millis_to_seconds(replica.lag_ms));
         gauge.encode(family.encode_family(&[("replica", replica.name.as_str())])?)?;
     }
     Ok(())
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a display value; ages lie far below 2^53 ms")]
-fn seconds(millis: u64) -> f64 {
+fn millis_to_seconds(millis: u64) -> f64 {
     millis as f64 / 1000.0
 }

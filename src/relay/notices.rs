@@ -44,8 +44,11 @@ impl UnreportedLosses {
         self.update(client, |notice| {
             if notice.reported.insert(sequence) && notice.messages.len() <= MAX_MESSAGES {
                 notice.messages.push(match notice.messages.len() {
-                    MAX_MESSAGES => "a replica also rejected events of further earlier requests, which are not listed \
-                         here".to_owned(),
+                    MAX_MESSAGES => {
+                        "a replica also rejected events of further earlier requests, which are not listed \
+                         here"
+                            .to_owned()
+                    }
                     _ => format!("a replica rejected events of an earlier request: {message}"),
                 });
             }

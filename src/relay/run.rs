@@ -123,12 +123,12 @@ impl Relay {
     /// # Errors
     /// Returns [`RelayError`] if the queue cannot be opened or the writer thread cannot start.
     pub fn start(config: RelayConfig, client: &HttpClient) -> Result<Self, RelayError> {
-        let (queue, recovery) = open(&config)?;
-        Self::start_on(queue, recovery, config, client)
+        let (queue, recovery) = open_queue(&config)?;
+        Self::start_with_queue(queue, recovery, config, client)
     }
 
     /// Starts a relay like [`Self::start`], on a queue that is already open.
-    pub(crate) fn start_on<D: Disk + Send + 'static>(
+    pub(crate) fn start_with_queue<D: Disk + Send + 'static>(
         queue: RelayQueue<D>,
         recovery: QueueRecovery,
         config: RelayConfig,
@@ -173,7 +173,7 @@ impl Relay {
                 let mut tick = tokio::time::interval(MAINTENANCE_INTERVAL);
                 loop {
                     tick.tick().await;
-                    writer.tick();
+                    writer.request_maintenance();
                 }
             };
             async {
@@ -196,7 +196,7 @@ impl Relay {
     /// # Errors
     /// Returns [`RelayError::Thread`] if the reader thread cannot start.
     #[cfg(feature = "kafka")]
-    pub fn read(&mut self, topic: crate::kafka::Topic) -> Result<(), RelayError> {
+    pub fn start_reading_topic(&mut self, topic: crate::kafka::Topic) -> Result<(), RelayError> {
         let reading = topic.read_into(
             &self.status_source.endpoint,
             self.status_source.config.max_age,
@@ -257,7 +257,7 @@ impl Relay {
     }
 }
 
-fn open(config: &RelayConfig) -> Result<(RelayQueue<FileDisk>, QueueRecovery), RelayError> {
+fn open_queue(config: &RelayConfig) -> Result<(RelayQueue<FileDisk>, QueueRecovery), RelayError> {
     let disk = FileDisk::open(&config.folder).map_err(|error| match error {
         FileDiskError::InUse { path } => RelayError::InUse { folder: path },
         FileDiskError::Io { path, action, error } => RelayError::Folder { folder: path, action, error },
@@ -373,4 +373,13 @@ async fn serve_readiness(State(insight): State<RelayStatusSource>) -> (StatusCod
 
 const fn health_status_code(good: bool) -> StatusCode {
     if good { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Relay {
+    #[cfg(feature = "kafka")]
+    pub fn read(&mut self, topic: crate::kafka::Topic) -> Result<(), RelayError> {
+        self.start_reading_topic(topic)
+    }
 }

@@ -57,11 +57,11 @@ pub(crate) const LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
     longest_asked: Millis::from_secs(1),
 };
 
-/// The maximum number of request bodies that a sender takes from the queue at once. [`MAX_HELD_BYTES`]
+/// The maximum number of request bodies that a sender takes from the queue at once. [`MAX_BUFFERED_BYTES`]
 /// approximately limits their total size. Both limits are large enough to keep a sender busy during a disk
 /// sync, and small enough to fit in memory when a relay forwards to 13 replicas.
-const MAX_HELD: usize = 64;
-const MAX_HELD_BYTES: u64 = 4 * 1024 * 1024;
+const MAX_BUFFERED_BODIES: usize = 64;
+const MAX_BUFFERED_BYTES: u64 = 4 * 1024 * 1024;
 
 /// The timeout and size limit for a replica's response, which is normally a few bytes.
 pub(crate) const RESPONSE_LIMITS: ResponseLimits =
@@ -98,7 +98,7 @@ impl SharedSenderState {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn change(&self, change: impl FnOnce(&mut SenderState)) {
+    fn update(&self, change: impl FnOnce(&mut SenderState)) {
         // Nothing panics while it holds the lock.
         change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
     }
@@ -232,7 +232,7 @@ impl ReplicaSender {
     }
 
     fn has_capacity(&self) -> bool {
-        self.held.len() < MAX_HELD / 2
+        self.held.len() < MAX_BUFFERED_BODIES / 2
     }
 
     /// Takes more bodies from the queue, and returns whether there were any. Takes at most one body per
@@ -241,7 +241,7 @@ impl ReplicaSender {
         let most =
             |(client, it): (&QueueClient, &ClientBackoff)| (client.clone(), usize::from(it.is_probe_due()));
         let of: BTreeMap<QueueClient, usize> = self.postponed.iter().map(most).collect();
-        let wanted = TakeLimits { bodies: MAX_HELD, bytes: MAX_HELD_BYTES, of: of.clone() };
+        let wanted = TakeLimits { bodies: MAX_BUFFERED_BODIES, bytes: MAX_BUFFERED_BYTES, of: of.clone() };
         let taken = self.parts.writer.take(self.parts.replica_index, wanted).await?;
         for body in &taken {
             if let Some(postponed) = self.postponed.get_mut(&body.kept.speaker) {
@@ -252,7 +252,7 @@ impl ReplicaSender {
             // The clients that are due for a probe have no bodies left, so end their backoff.
             self.postponed.retain(|client, _| of.get(client) == Some(&0));
             let postponed = self.postponed.len();
-            self.parts.state.change(|view| view.postponed = postponed);
+            self.parts.state.update(|view| view.postponed = postponed);
         }
         let has_taken = !taken.is_empty();
         self.held.extend(taken);
@@ -278,12 +278,12 @@ impl ReplicaSender {
     async fn drop_expired_bodies(&mut self) {
         let oldest = wall_clock().minus(self.parts.max_age);
         for body in self.remove_buffered(|body| body.at < oldest) {
-            self.settle(&body, DeliveryOutcome::TooOld).await;
+            self.record_outcome(&body, DeliveryOutcome::TooOld).await;
         }
     }
 
-    async fn settle(&self, body: &QueueEntry, outcome: DeliveryOutcome) {
-        self.parts.writer.settle(self.parts.replica_index, body.sequence, outcome).await;
+    async fn record_outcome(&self, body: &QueueEntry, outcome: DeliveryOutcome) {
+        self.parts.writer.record_outcome(self.parts.replica_index, body.sequence, outcome).await;
     }
 
     fn start_sends(&mut self) {
@@ -292,7 +292,7 @@ impl ReplicaSender {
             && let Some(body) = self.held.pop_front()
         {
             let (client, address) = (self.parts.client.clone(), self.parts.replica.address.clone());
-            let headers = headers(&body.kept, &self.parts.relay);
+            let headers = forwarding_headers(&body.kept, &self.parts.relay);
             self.sends.spawn(async move {
                 let attempt = send_body(&client, &address, headers, &body.kept).await;
                 (body, attempt, in_flight)
@@ -313,16 +313,16 @@ impl ReplicaSender {
                 if body.kept.protocol == IngestProtocol::Lineage {
                     self.parts.notices.record_rejected_events(&body.kept.speaker, body.sequence, &response);
                 }
-                in_flight.succeeded();
+                in_flight.record_success();
                 has_more = self.postponed.remove(&body.kept.speaker).is_some();
                 self.record_success(body.kept.speaker.clone());
                 if outcome == DeliveryOutcome::Refused {
-                    self.parts.state.change(|view| view.last_error = Some(format!("it answered {status}")));
+                    self.parts.state.update(|view| view.last_error = Some(format!("it answered {status}")));
                 }
-                self.settle(&body, outcome).await;
+                self.record_outcome(&body, outcome).await;
             }
             SendResult::Throttled { why, asked } => {
-                in_flight.succeeded();
+                in_flight.record_success();
                 self.back_off_client(&body, asked);
                 self.record_failure(why);
                 let client = &body.kept.speaker;
@@ -334,7 +334,7 @@ impl ReplicaSender {
             }
             SendResult::Retry { why, asked } => {
                 self.served.clear();
-                in_flight.failed(&why, asked);
+                in_flight.record_failure(&why, asked);
                 self.record_failure(why);
                 // Probe with a different body next, in case this body caused the failure.
                 self.held.push_back(body);
@@ -350,7 +350,7 @@ impl ReplicaSender {
         }
         self.served.insert(client, Instant::now());
         let postponed = self.postponed.len();
-        self.parts.state.change(|view| (view.reach, view.postponed) = (ReplicaReachability::Up, postponed));
+        self.parts.state.update(|view| (view.reach, view.postponed) = (ReplicaReachability::Up, postponed));
     }
 
     /// Records a failed send. Marks the replica as down if it has not recently accepted a body from any
@@ -359,7 +359,7 @@ impl ReplicaSender {
         let now = Instant::now();
         self.served.retain(|_, at| now.duration_since(*at) < RECENT_SUCCESS_PERIOD);
         let (is_away, postponed) = (self.served.is_empty(), self.postponed.len());
-        self.parts.state.change(|view| {
+        self.parts.state.update(|view| {
             if is_away {
                 view.reach = ReplicaReachability::Away;
             }
@@ -493,7 +493,7 @@ fn is_retryable(status: StatusCode) -> bool {
     .contains(&status)
 }
 
-fn headers(kept: &QueuedRequest, relay: &str) -> HeaderMap {
+fn forwarding_headers(kept: &QueuedRequest, relay: &str) -> HeaderMap {
     let named = [
         (header::HeaderName::from_static(RELAY_HEADER), Some(relay)),
         (header::CONTENT_TYPE, Some(kept.content_type.as_str())),
@@ -519,7 +519,7 @@ mod tests {
     /// A request body that no replica will ever accept must not be retried, because it would block all later
     /// bodies.
     #[test]
-    fn authorization_errors_are_retried_but_a_wrong_source_is_not() {
+    fn authorization_errors_are_retried_but_a_body_with_a_forbidden_source_is_not() {
         assert!(is_retryable(StatusCode::UNAUTHORIZED) && is_retryable(StatusCode::FORBIDDEN));
         let source = SourceId::new("prefect").expect("a valid name");
         let (attributes, resource) = Default::default();

@@ -51,22 +51,22 @@ async fn serve_at(listener: TcpListener, router: Router) -> String {
     format!("http://{address}/v1/metrics")
 }
 
-async fn free_port() -> TcpListener {
+async fn bind_free_port() -> TcpListener {
     TcpListener::bind("127.0.0.1:0").await.expect("a free port")
 }
 
 /// Returns a URL on which nothing is listening.
 async fn unreachable_url() -> String {
-    format!("http://{}/v1/metrics", free_port().await.local_addr().expect("it is bound"))
+    format!("http://{}/v1/metrics", bind_free_port().await.local_addr().expect("it is bound"))
 }
 
 /// Starts a mock replica that records its requests. It responds with the given statuses and `Retry-After`
 /// values in reverse order, then with 200.
-async fn replica(answers: &[(StatusCode, &'static str)]) -> (String, ReceivedBodies) {
-    replica_at(free_port().await, answers).await
+async fn start_mock_replica(answers: &[(StatusCode, &'static str)]) -> (String, ReceivedBodies) {
+    start_mock_replica_at(bind_free_port().await, answers).await
 }
 
-async fn replica_at(
+async fn start_mock_replica_at(
     listener: TcpListener,
     answers: &[(StatusCode, &'static str)],
 ) -> (String, ReceivedBodies) {
@@ -86,7 +86,7 @@ async fn replica_at(
 }
 
 /// Returns the routes of a replica from an earlier release, which does not support heartbeats.
-fn without_heartbeats<S: Clone + Send + Sync + 'static>() -> Router<S> {
+fn router_without_heartbeats<S: Clone + Send + Sync + 'static>() -> Router<S> {
     Router::new().route(HEARTBEATS_PATH, post(async || StatusCode::NOT_FOUND))
 }
 
@@ -109,7 +109,7 @@ fn temp_directory() -> tempfile::TempDir {
 }
 
 async fn serve_relay(relay: &Relay) -> String {
-    serve_at(free_port().await, relay.routes(ListenerMetrics::default())).await
+    serve_at(bind_free_port().await, relay.routes(ListenerMetrics::default())).await
 }
 
 async fn post_json(endpoint: &str, body: &'static str) -> StatusCode {
@@ -140,10 +140,10 @@ async fn get(endpoint: &str, path: &str) -> (StatusCode, String) {
 #[tokio::test]
 async fn every_replica_gets_the_original_bytes_and_a_rejection_is_not_retried() {
     let directory = temp_directory();
-    let (first, first_seen) = replica(&[]).await;
-    let (second, second_seen) = replica(&[(StatusCode::SERVICE_UNAVAILABLE, "0")]).await;
-    let (third, third_seen) = replica(&[(StatusCode::BAD_REQUEST, "0")]).await;
-    let (fourth, fourth_seen) = replica(&[(StatusCode::INTERNAL_SERVER_ERROR, "0")]).await;
+    let (first, first_seen) = start_mock_replica(&[]).await;
+    let (second, second_seen) = start_mock_replica(&[(StatusCode::SERVICE_UNAVAILABLE, "0")]).await;
+    let (third, third_seen) = start_mock_replica(&[(StatusCode::BAD_REQUEST, "0")]).await;
+    let (fourth, fourth_seen) = start_mock_replica(&[(StatusCode::INTERNAL_SERVER_ERROR, "0")]).await;
     let relay = start(config(directory.path(), [first, second, third, fourth])).expect("it starts");
     let endpoint = serve_relay(&relay).await;
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
@@ -172,7 +172,7 @@ async fn every_replica_gets_the_original_bytes_and_a_rejection_is_not_retried() 
 
 /// Starts a mock replica that accepts all protocols, and records each request's path, content type and
 /// encoding.
-async fn replica_of_all_protocols() -> (String, ReceivedRequests) {
+async fn start_all_protocol_replica() -> (String, ReceivedRequests) {
     let seen = ReceivedRequests::default();
     let take = async |State(seen): State<ReceivedRequests>,
                       uri: axum::http::Uri,
@@ -184,8 +184,8 @@ async fn replica_of_all_protocols() -> (String, ReceivedRequests) {
         seen.lock().expect("the lock is not poisoned").push((came, body));
         StatusCode::NO_CONTENT
     };
-    let router = without_heartbeats().fallback(take).with_state(Arc::clone(&seen));
-    (serve_at(free_port().await, router).await, seen)
+    let router = router_without_heartbeats().fallback(take).with_state(Arc::clone(&seen));
+    (serve_at(bind_free_port().await, router).await, seen)
 }
 
 #[tokio::test]
@@ -236,7 +236,7 @@ async fn bodies_of_every_protocol_go_to_their_own_path_also_after_a_restart() {
     }
     relay.stop().await;
 
-    let (up, seen) = replica_of_all_protocols().await;
+    let (up, seen) = start_all_protocol_replica().await;
     let relay = start(RelayConfig {
         replicas: vec![RelayDestination { name: "r0".to_owned(), address: up }],
         ..config(directory.path(), [away])
@@ -255,7 +255,7 @@ async fn bodies_of_every_protocol_go_to_their_own_path_also_after_a_restart() {
 #[tokio::test]
 async fn a_down_replica_does_not_delay_the_others_and_catches_up_after_a_restart() {
     let directory = temp_directory();
-    let (up, seen) = replica(&[]).await;
+    let (up, seen) = start_mock_replica(&[]).await;
     let away = unreachable_url().await;
     let relay = start(config(directory.path(), [away.clone(), up.clone()])).expect("it starts");
     let first_endpoint = serve_relay(&relay).await;
@@ -284,7 +284,7 @@ async fn a_down_replica_does_not_delay_the_others_and_catches_up_after_a_restart
     assert_eq!((left.replicas[0].lag.bodies, left.replicas[1].lag.bodies), (3, 0));
 
     let port = away.trim_start_matches("http://").trim_end_matches("/v1/metrics");
-    let (_, late) = replica_at(TcpListener::bind(port).await.expect("it was free"), &[]).await;
+    let (_, late) = start_mock_replica_at(TcpListener::bind(port).await.expect("it was free"), &[]).await;
     let relay = start(config(directory.path(), [away, up])).expect("the directory is free again");
     wait_until_all_delivered(&relay).await;
     assert_eq!(
@@ -299,7 +299,7 @@ async fn a_down_replica_does_not_delay_the_others_and_catches_up_after_a_restart
 #[tokio::test]
 async fn invalid_bodies_are_rejected_immediately() {
     let directory = temp_directory();
-    let (up, seen) = replica(&[]).await;
+    let (up, seen) = start_mock_replica(&[]).await;
     let relay = start(config(directory.path(), [up])).expect("it starts");
     let endpoint = serve_relay(&relay).await;
     for (media_type, body, status) in
@@ -319,7 +319,7 @@ async fn invalid_bodies_are_rejected_immediately() {
 #[tokio::test]
 async fn the_relay_honors_retry_after() {
     let directory = temp_directory();
-    let (busy, seen) = replica(&[(StatusCode::TOO_MANY_REQUESTS, "1")]).await;
+    let (busy, seen) = start_mock_replica(&[(StatusCode::TOO_MANY_REQUESTS, "1")]).await;
     let relay = start(config(directory.path(), [busy])).expect("it starts");
     let endpoint = serve_relay(&relay).await;
     let watch = Stopwatch::start();
@@ -343,8 +343,8 @@ async fn throttling_replica(has_capacity: Arc<AtomicBool>) -> (String, ReceivedS
         taken.lock().expect("the lock is not poisoned").push(source);
         (StatusCode::OK, [(header::RETRY_AFTER, "0")])
     };
-    let router = without_heartbeats().fallback(take).with_state((has_capacity, Arc::clone(&taken)));
-    (serve_at(free_port().await, router).await, taken)
+    let router = router_without_heartbeats().fallback(take).with_state((has_capacity, Arc::clone(&taken)));
+    (serve_at(bind_free_port().await, router).await, taken)
 }
 
 async fn post_sample(endpoint: &str, source: &str, number: usize) {
@@ -490,7 +490,7 @@ fn queue_with_faults(
 fn relay_with_faults(directory: &Path, fate: &InjectedDiskFaults, replica: String) -> Relay {
     let (queue, recovery) = queue_with_faults(directory, fate);
     let config = config(directory, [replica]);
-    Relay::start_on(queue, recovery, config, &HttpClient::new()).expect("it starts")
+    Relay::start_with_queue(queue, recovery, config, &HttpClient::new()).expect("it starts")
 }
 
 /// Posts a body, asserts that it is rejected with 429 and a 30 s `Retry-After`, and returns the response
@@ -508,7 +508,7 @@ async fn post_expecting_rejection(endpoint: &str) -> String {
 #[tokio::test]
 async fn a_full_disk_is_reported_to_the_client_and_writes_resume_when_space_is_freed() {
     let (directory, fate) = (temp_directory(), InjectedDiskFaults::default());
-    let (up, _) = replica(&[]).await;
+    let (up, _) = start_mock_replica(&[]).await;
     let relay = relay_with_faults(directory.path(), &fate, up);
     let endpoint = serve_relay(&relay).await;
     assert_eq!(post_json(&endpoint, "{}").await, StatusCode::OK);
@@ -534,7 +534,7 @@ async fn a_full_disk_is_reported_to_the_client_and_writes_resume_when_space_is_f
 #[tokio::test]
 async fn a_hung_disk_blocks_only_the_first_client_until_the_timeout() {
     let (directory, fate) = (temp_directory(), InjectedDiskFaults::default());
-    let (up, _) = replica(&[]).await;
+    let (up, _) = start_mock_replica(&[]).await;
     let relay = relay_with_faults(directory.path(), &fate, up);
     let endpoint = serve_relay(&relay).await;
     fate.hangs.store(true, Relaxed);
@@ -558,7 +558,7 @@ async fn a_body_waiting_for_the_disk_keeps_its_memory_permit_after_a_timeout() {
     let (queue, _) = queue_with_faults(directory.path(), &fate);
     let (writer, thread) = QueueWriter::start(queue).expect("there is a thread");
     let capacity = RelayEndpoint::with_capacity(writer.clone(), SharedDeliveryState::default(), 8 * 1024);
-    let endpoint = serve_at(free_port().await, capacity.routes()).await;
+    let endpoint = serve_at(bind_free_port().await, capacity.routes()).await;
     let large = || format!("{{{}}}", " ".repeat(5 * 1024));
     let post = async || {
         let answer = HttpClient::new().post(&endpoint, "application/json", large(), RESPONSE_LIMITS).await;
@@ -621,7 +621,7 @@ async fn a_source_does_not_count_as_silent_while_its_relay_is_down() {
     let parameters = Parameters::for_window(WINDOW);
     let parameters = MonitorParameters::from_cluster_parameters(Rules::NEWEST, &parameters);
     let (monitor, _) = task::spawn(Monitor::new(parameters, wall_clock()), wall_clock);
-    let replica = serve_at(free_port().await, quorate_ingest::endpoint::routes(monitor.clone()).0).await;
+    let replica = serve_at(bind_free_port().await, quorate_ingest::endpoint::routes(monitor.clone()).0).await;
     let directory = temp_directory();
     let relay = start(config(directory.path(), [replica])).expect("it starts");
     let address = serve_relay(&relay).await.replace("/v1/metrics", "/v1/samples");
@@ -660,7 +660,7 @@ async fn an_exporter_gets_the_quota_warning_directly_and_through_a_relay() {
         Monitor::new(MonitorParameters::from_cluster_parameters(Rules::NEWEST, &parameters), began),
         wall_clock,
     );
-    let replica = serve_at(free_port().await, quorate_ingest::endpoint::routes(monitor.clone()).0).await;
+    let replica = serve_at(bind_free_port().await, quorate_ingest::endpoint::routes(monitor.clone()).0).await;
     let directory = temp_directory();
     let relay = start(config(directory.path(), [replica.clone()])).expect("it starts");
     let warning = async |endpoint: &str, source: &str| {
@@ -699,7 +699,7 @@ async fn lost_lineage_events_reach_the_replica_and_the_next_response_reports_the
         &Parameters::for_window(Millis::from_secs(10)),
     );
     let (monitor, _) = task::spawn(Monitor::new(parameters, wall_clock()), wall_clock);
-    let replica = serve_at(free_port().await, quorate_ingest::endpoint::routes(monitor).0).await;
+    let replica = serve_at(bind_free_port().await, quorate_ingest::endpoint::routes(monitor).0).await;
     let directory = temp_directory();
     let relay = start(config(directory.path(), [replica])).expect("it starts");
     let address = serve_relay(&relay).await.replace("/v1/metrics", "/api/v1/lineage");

@@ -203,7 +203,7 @@ impl QueueWriter {
     }
 
     /// Records the final delivery outcome of a body.
-    pub(crate) async fn settle(&self, sender: usize, sequence: u64, outcome: DeliveryOutcome) {
+    pub(crate) async fn record_outcome(&self, sender: usize, sequence: u64, outcome: DeliveryOutcome) {
         // If the writer has stopped, the body is sent again after the next start.
         let _ = self.requests.send(QueueRequest::Settle { sender, sequence, outcome }).await;
     }
@@ -228,7 +228,7 @@ impl QueueWriter {
     }
 
     /// Triggers periodic maintenance. The maintenance is skipped if the request channel is full.
-    pub(crate) fn tick(&self) {
+    pub(crate) fn request_maintenance(&self) {
         let _ = self.requests.try_send(QueueRequest::Tick);
     }
 
@@ -279,7 +279,7 @@ impl<D: Disk> WriterLoop<D> {
                 let _ = waiting.send(committed.clone());
             }
         }
-        self.queue.tick(wall_clock());
+        self.queue.run_maintenance(wall_clock());
         self.publish_status();
     }
 
@@ -303,9 +303,9 @@ impl<D: Disk> WriterLoop<D> {
                     let _ = taken.send(self.queue.take(sender, wanted, now));
                 }
                 QueueRequest::Settle { sender, sequence, outcome } => {
-                    self.queue.settle(sender, sequence, outcome);
+                    self.queue.record_outcome(sender, sequence, outcome);
                 }
-                QueueRequest::Requeue { sender, sequences } => self.queue.give_back(sender, &sequences),
+                QueueRequest::Requeue { sender, sequences } => self.queue.requeue(sender, &sequences),
                 QueueRequest::GetProgress { sender, seen } => {
                     // Bodies committed in this batch have the same timestamp as the snapshot, and are not
                     // included in it.
@@ -314,7 +314,7 @@ impl<D: Disk> WriterLoop<D> {
                     // The receiver may be gone if the relay is stopping.
                     let _ = seen.send(ReplicaProgress { at: now, durable, clients });
                 }
-                QueueRequest::Tick => self.queue.tick(now),
+                QueueRequest::Tick => self.queue.run_maintenance(now),
                 QueueRequest::Stop => self.inbox.close(),
             }
             done += 1;

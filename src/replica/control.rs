@@ -153,7 +153,7 @@ impl ControlTask {
                 },
                 Some(submission) = inputs.submissions.next() => control.endorsements.submit_for_ordering(submission).await,
                 (window, closed) = control.windows.next() => control.report_window(window, closed),
-                _ = beats.tick() => control.tick().await,
+                _ = beats.tick() => control.run_periodic_work().await,
                 () = wait_for_stop(&mut inputs.stop) => return ControlExit::Stopped,
             }
             control.execute_outputs().await;
@@ -208,11 +208,11 @@ impl ControlTask {
 
     /// Runs the periodic work: refreshes the status, closes windows whose grace period is over, then runs the
     /// cycle's timers.
-    async fn tick(&mut self) {
+    async fn run_periodic_work(&mut self) {
         let now = clock::wall_clock();
         let (consensus, links) = (self.consensus.borrow().clone(), self.links.status());
         let store = self.store.progress();
-        self.gate.observe(&consensus, &links, store.as_ref().map(|store| store.applied));
+        self.gate.update_polled_blockers(&consensus, &links, store.as_ref().map(|store| store.applied));
         let blockers = self.gate.blockers();
         self.status_builder.poll_components(&consensus, &links, store, blockers, self.cycle.state(), now);
         self.status_builder.update_dependencies(&self.outside, self.cycle.state(), now);
@@ -344,7 +344,7 @@ impl ControlTask {
             self.status_builder.record_head(head.document());
             self.feed.publish_head(*head);
         }
-        advice.into_iter().for_each(|(policy, advice)| self.feed.publish_advice(&policy, *advice));
+        advice.into_iter().for_each(|(policy, advice)| self.feed.publish_shadow_plan(&policy, *advice));
         if changed && !self.replaying {
             self.publish();
         }
@@ -432,7 +432,7 @@ impl ControlTask {
         }
         tracing::info!(target: LOG_TARGET, %height, %state, "replaced this replica's state with a snapshot that a quorum certified");
         self.installed = height;
-        self.gate.state_installed();
+        self.gate.record_state_installed();
         self.on_state_restored();
         self.store.restart_above(height);
         self.events.emit_state_installed(height, state);

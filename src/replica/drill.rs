@@ -91,7 +91,9 @@ impl LocalDrill {
                 self.agreed = (agreed, elapsed);
             }
             if elapsed > self.agreed.1.plus(window.times(3)).plus(SILENCE_MARGIN) {
-                self.report.ended_for.get_or_insert_with(|| "the cluster stopped closing telemetry windows".to_owned());
+                self.report
+                    .ended_for
+                    .get_or_insert_with(|| "the cluster stopped closing telemetry windows".to_owned());
             }
         }
         let is_ordered = ordered.is_some_and(|ordered| ordered.request == *request);

@@ -135,11 +135,11 @@ impl EpochHistory {
             if first_start != Some(epoch) && is_journal_missing(&directory) {
                 return Ok(None);
             }
-            let (mut opened, mut remembered) = open_journal(core_config(&cycle_config), &directory)?;
+            let (mut opened, mut remembered) = open_journal(consensus_config(&cycle_config), &directory)?;
             if cycle_config.committee.origin().is_some() && remembered.base.is_none() {
                 drop(opened);
                 let reported = self.init_journal(&cycle_config, genesis, key)?;
-                (opened, remembered) = open_journal(core_config(&cycle_config), &directory)?;
+                (opened, remembered) = open_journal(consensus_config(&cycle_config), &directory)?;
                 remembered.reported = reported;
             }
             let Some(ending) = remembered.base.as_ref().and_then(EpochEndProof::from_checkpoint_record)
@@ -178,7 +178,7 @@ impl EpochHistory {
         if !directory.exists() {
             return Ok(None);
         }
-        let (_, remembered) = open_journal(core_config(&before), &directory)?;
+        let (_, remembered) = open_journal(consensus_config(&before), &directory)?;
         // An earlier report is only relevant if the window length is unchanged.
         let is_same = before.genesis.parameters.window == seat.genesis.parameters.window;
         let is_report = |seal: &&SigningRecord| is_same && matches!(seal, SigningRecord::Report { .. });
@@ -186,7 +186,7 @@ impl EpochHistory {
         let Some(origin) = seat.committee.origin() else { return Ok(None) };
         let ended = rebuild_cycle_at(origin.height, before, &remembered)?.snapshot_in_chunks().ok();
         if let Some(state) = ended.filter(|state| state.id() == SnapshotId::from_origin(origin)) {
-            task::init_journal(core_config(seat), &self.journal(epoch), random_salt()?, state)?;
+            task::init_journal(consensus_config(seat), &self.journal(epoch), random_salt()?, state)?;
             self.remove_old_journal(epoch);
         }
         Ok(reported)
@@ -203,7 +203,7 @@ impl EpochHistory {
         let former = newest.epoch().previous().filter(|epoch| self.journal(*epoch).exists());
         let Some((epoch, origin)) = former.zip(newest.origin()) else { return Ok(None) };
         let Some(config) = self.chain.cycle_config(epoch, genesis, key) else { return Ok(None) };
-        let (core, directory, salt) = (core_config(&config), self.journal(epoch), random_salt()?);
+        let (core, directory, salt) = (consensus_config(&config), self.journal(epoch), random_salt()?);
         let (journal, requests) = mpsc::channel(1);
         tokio::task::spawn_blocking(move || task::serve_past_epoch_reads(&core, &directory, salt, requests));
         Ok(Some(PreviousEpoch { config, last: origin.height, journal }))
@@ -252,7 +252,7 @@ pub(crate) fn restore_cycle(
     Ok(cycle)
 }
 
-fn core_config(seat: &CycleConfig) -> Config {
+fn consensus_config(seat: &CycleConfig) -> Config {
     Config {
         committee: Arc::clone(&seat.committee),
         me: seat.me,

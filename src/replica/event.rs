@@ -291,9 +291,7 @@ const fn outcome_name(outcome: &ReceiptOutcome) -> &'static str {
 impl fmt::Display for ReplicaEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Ready { replica, http, height } => {
-                write!(f, "{replica} ready: {http}, height {height}")
-            }
+            Self::Ready { replica, http, height } => write!(f, "{replica} ready: {http}, height {height}"),
             Self::WindowFinal { replica, cycle, window, confirmed, reports, series, .. } => {
                 let how = if *confirmed { "final" } else { "closed unconfirmed" };
                 write!(
@@ -319,11 +317,8 @@ impl fmt::Display for ReplicaEvent {
                 signers.join(" ")
             ),
             Self::ReceiptLogged { replica, target, seq, outcome, after } => {
-                write!(
-                    f,
-                    "{replica} receipt for plan {seq} of {target}: {}, target is now {after}",
-                    outcome_name(outcome)
-                )
+                let outcome = outcome_name(outcome);
+                write!(f, "{replica} receipt for plan {seq} of {target}: {outcome}, target is now {after}")
             }
             Self::EffectSettled { replica, target, seq, effect } => {
                 write!(f, "{replica} evaluated the effect of plan {seq} of {target}: {effect}")
@@ -351,8 +346,11 @@ impl fmt::Display for ReplicaEvent {
                 write!(f, "{replica} checkpoint at height {height}, state {state:?}")
             }
             Self::Installed { replica, height, state } => {
-                write!(f, "{replica} continues from height {height}, after downloading the state {state:?} from \
-                     its peers")
+                write!(
+                    f,
+                    "{replica} continues from height {height}, after downloading the state {state:?} from \
+                     its peers"
+                )
             }
             Self::Conduct { replica, fact } => write!(f, "{replica}: {fact}"),
             Self::Evidence { replica, offender, kind, about, .. } => {

@@ -37,14 +37,15 @@ impl Gate {
         Self { quorum, clock_tolerance, store_lag_max, blockers: Blockers::default(), awaits_state: false }
     }
 
-    /// Adopts the clock tolerance of this genesis. It takes effect at the next call to [`Self::observe`].
+    /// Adopts the clock tolerance of this genesis. It takes effect at the next call to
+    /// [`Self::update_polled_blockers`].
     pub(crate) fn update_clock_tolerance(&mut self, genesis: &Genesis) {
         self.clock_tolerance = genesis.parameters.clock_tolerance(genesis.rules);
     }
 
     /// Updates the blockers that must be polled: database lag, clock offset, a lost journal and a duplicate
     /// key. `stored` is the database's height, if there is a database.
-    pub(crate) fn observe(
+    pub(crate) fn update_polled_blockers(
         &mut self,
         consensus: &ConsensusStatus,
         links: &LinksStatus,
@@ -68,7 +69,7 @@ impl Gate {
     }
 
     /// Records that a certified state has replaced the local one.
-    pub(crate) const fn state_installed(&mut self) {
+    pub(crate) const fn record_state_installed(&mut self) {
         self.blockers.diverged = None;
         self.awaits_state = false;
     }
@@ -152,13 +153,13 @@ mod tests {
             GateInput::Stored(height) => stored = Some(Height::new(height)),
             GateInput::AwaitState => return gate.await_state(),
             GateInput::Diverge => return gate.record_divergence(Height::new(64)),
-            GateInput::Install => return gate.state_installed(),
+            GateInput::Install => return gate.record_state_installed(),
         }
-        gate.observe(&consensus, &links(&[Some(ahead); 3]), stored);
+        gate.update_polled_blockers(&consensus, &links_with_clock_offsets(&[Some(ahead); 3]), stored);
     }
 
     #[test]
-    fn each_condition_blocks_only_what_it_makes_unsafe_until_it_clears() {
+    fn each_fault_blocks_only_the_operations_it_makes_unsafe_until_it_clears() {
         use GateInput::{AwaitState, ClockOff, Diverge, Healthy, Install, JournalLost, KeyInUse, Stored};
         use WithheldEndorsements::{Everything, Nothing, Plans};
         // The steps, whether the replica may then fold, report and store, and what it withholds.
@@ -187,7 +188,7 @@ mod tests {
         }
     }
 
-    fn links(ahead: &[Option<i64>]) -> LinksStatus {
+    fn links_with_clock_offsets(ahead: &[Option<i64>]) -> LinksStatus {
         let peers = (1u16..).zip(ahead).map(|(index, ahead)| LinkStatus {
             clock_ahead_ms: *ahead,
             ..LinkStatus::new(ReplicaIndex::new(index), "r:1")
@@ -207,7 +208,11 @@ mod tests {
             (&[Some(90_000), None, None], None),
         ];
         for (ahead, expected) in cases {
-            assert_eq!(excessive_clock_offset(&links(ahead), 3, Millis::from_secs(2)), expected, "{ahead:?}");
+            assert_eq!(
+                excessive_clock_offset(&links_with_clock_offsets(ahead), 3, Millis::from_secs(2)),
+                expected,
+                "{ahead:?}"
+            );
         }
     }
 }

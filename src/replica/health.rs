@@ -29,8 +29,11 @@ pub(crate) fn describe(document: &mut crate::api::OpenApiBuilder) {
         .json::<Live>(200, "The replica is live")
         .json::<Live>(503, "The replica's control loop has stopped; restart the process");
     document
-        .get("/readyz", "Check whether the replica is ready, which means that it takes part fully in consensus and \
-             plan signing")
+        .get(
+            "/readyz",
+            "Check whether the replica is ready, which means that it takes part fully in consensus and \
+             plan signing",
+        )
         .json::<Ready>(200, "The replica is ready")
         .json::<Ready>(503, "The replica is not ready; `reasons` lists the causes");
 }
@@ -113,7 +116,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_replica_without_its_core_is_neither_live_nor_ready() {
+    async fn a_replica_whose_control_task_has_stopped_is_neither_live_nor_ready() {
         let (sender, status) = watch::channel(snapshot());
         drop(sender);
         assert_eq!(get_json(&status, "/livez").await.0, StatusCode::SERVICE_UNAVAILABLE);

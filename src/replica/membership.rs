@@ -85,7 +85,7 @@ impl Participation {
         genesis.check().map_err(|error| ReplicaError::Genesis { path, error })?;
         let key = read_secret_key(&config.key_file)?;
         let epochs = EpochHistory::read(&config.data_dir, root)?;
-        if let Some(member) = Membership::in_newest_epoch(&epochs, &genesis, &key) {
+        if let Some(member) = Membership::from_newest_epoch(&epochs, &genesis, &key) {
             return Ok(Self::Member(Box::new(member)));
         }
         if epochs.chain.role(&key.public()) == EpochRole::Former {
@@ -127,7 +127,8 @@ impl Membership {
     /// of what this replica signed in it is lost.
     pub fn close(&mut self, epoch: Epoch) -> Result<ClosingStatement, ReplicaError> {
         let cannot = |why| ReplicaError::NotClosed { epoch, why };
-        let entered = self.open(None)?.ok_or_else(|| cannot("it has no journal for its newest epoch"))?;
+        let entered =
+            self.open_newest_epoch(None)?.ok_or_else(|| cannot("it has no journal for its newest epoch"))?;
         let EnteredEpoch { cycle_config, opened, remembered } = entered;
         if cycle_config.committee.epoch() != epoch {
             return Err(cannot("it is in a different epoch"));
@@ -136,8 +137,10 @@ impl Membership {
             return Err(cannot("it does not have the epoch's initial state"));
         }
         if opened.committed_height() == Height::ZERO {
-            return Err(cannot("no block was committed in this epoch, so there is no state to recover; create the cluster \
-                 again"));
+            return Err(cannot(
+                "no block was committed in this epoch, so there is no state to recover; create the cluster \
+                 again",
+            ));
         }
         let state =
             rebuild_cycle_at(opened.committed_height(), cycle_config, &remembered)?.snapshot_in_chunks();
@@ -151,7 +154,7 @@ impl Membership {
     pub(crate) async fn enter(&mut self, config: &ReplicaConfig) -> Result<EnteredEpoch, ReplicaError> {
         let mut checked = None;
         loop {
-            if let Some(entered) = self.open(checked)? {
+            if let Some(entered) = self.open_newest_epoch(checked)? {
                 first_start::record_start(
                     &config.data_dir,
                     entered.cycle_config.committee.epoch(),
@@ -164,14 +167,17 @@ impl Membership {
         }
     }
 
-    fn open(&mut self, first_start: Option<Epoch>) -> Result<Option<EnteredEpoch>, ReplicaError> {
+    fn open_newest_epoch(
+        &mut self,
+        first_start: Option<Epoch>,
+    ) -> Result<Option<EnteredEpoch>, ReplicaError> {
         let entered = self.epochs.enter(&self.genesis, &self.key, first_start)?;
         let left = ReplicaError::Left { epoch: self.epochs.chain.epoch() };
-        *self = Self::in_newest_epoch(&self.epochs, &self.genesis, &self.key).ok_or(left)?;
+        *self = Self::from_newest_epoch(&self.epochs, &self.genesis, &self.key).ok_or(left)?;
         Ok(entered)
     }
 
-    fn in_newest_epoch(epochs: &EpochHistory, genesis: &Genesis, key: &SecretKey) -> Option<Self> {
+    fn from_newest_epoch(epochs: &EpochHistory, genesis: &Genesis, key: &SecretKey) -> Option<Self> {
         let root = VerifiedRoot::clone(epochs.roots().newest());
         let me = root.committee().index_of(&key.public())?;
         Some(Self { root, genesis: genesis.clone(), me, key: key.clone(), epochs: epochs.clone() })
@@ -212,7 +218,7 @@ impl PendingMember {
                     Some(Err(error)) => return Err(error),
                     None => {}
                 }
-                if let Some(member) = Membership::in_newest_epoch(&self.epochs, &self.genesis, &self.key) {
+                if let Some(member) = Membership::from_newest_epoch(&self.epochs, &self.genesis, &self.key) {
                     return Ok(member);
                 }
             }

@@ -190,13 +190,17 @@ impl Metrics {
 
     /// Records the time from the end of a window until its plan was logged.
     pub fn record_plan_latency(&self, took: Millis) {
-        self.plan_seconds.observe(seconds(took));
+        self.plan_seconds.observe(millis_to_seconds(took));
     }
 
     /// Returns the counter families that have a `kind` label, each with its metric name and help text.
     const fn counters_by_kind(&self) -> [(&'static str, &'static str, &Family<KindLabel, Counter>); 15] {
         [
-            ("windows_closed", "Windows closed, by whether enough replica reports confirmed them", &self.windows_closed),
+            (
+                "windows_closed",
+                "Windows closed, by whether enough replica reports confirmed them",
+                &self.windows_closed,
+            ),
             (
                 "target_facts",
                 "Events on targets, by kind: observed states, manual changes, withdrawn plans and \
@@ -206,7 +210,11 @@ impl Metrics {
             ("findings", "Findings, by symptom", &self.findings),
             ("plans_refused", "Certified plans that were refused, by reason", &self.plans_refused),
             ("receipts_logged", "Agents' receipts, by outcome", &self.receipts_logged),
-            ("plan_effects", "Plans whose effect on the symptom was evaluated, by result", &self.plan_effects),
+            (
+                "plan_effects",
+                "Plans whose effect on the symptom was evaluated, by result",
+                &self.plan_effects,
+            ),
             (
                 "advice_scored",
                 "Evaluated shadow-mode plans, by whether the symptom persisted without action",
@@ -276,7 +284,7 @@ impl Default for Metrics {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a display value; durations lie far below 2^53 ms")]
-fn seconds(took: Millis) -> f64 {
+fn millis_to_seconds(took: Millis) -> f64 {
     took.as_millis() as f64 / 1000.0
 }
 
@@ -460,7 +468,8 @@ impl MetricSources {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)
         };
-        gauge("ready", "1 when the replica is ready: it takes part fully in consensus and plan signing", u64::from(status.is_ready()))?;
+        let help = "1 when the replica is ready: it takes part fully in consensus and plan signing";
+        gauge("ready", help, u64::from(status.is_ready()))?;
         gauge("pending_commands", "Commands waiting to be committed", pending as u64)?;
         gauge("series", "Telemetry series that this replica tracks", self.monitor.series())?;
         gauge("epoch", "The current epoch", status.epoch.number())?;

@@ -85,7 +85,7 @@ impl PerformanceHistory {
     }
 
     /// Returns the median commit latency since `since`.
-    pub(crate) fn commit_time(&self, since: UnixMillis) -> Option<Millis> {
+    pub(crate) fn median_commit_latency(&self, since: UnixMillis) -> Option<Millis> {
         median(self.seconds.range(unix_second(since)..).flat_map(|(_, second)| &second.commits).copied())
     }
 

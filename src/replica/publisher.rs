@@ -70,7 +70,7 @@ impl StatePublisher {
             refused: refused.clone(),
             closed,
         };
-        let (waiting, seen_agents) = (api.submitter.waiting().clone(), api.heard.clone());
+        let (waiting, seen_agents) = (api.submitter.pending_documents().clone(), api.heard.clone());
         (
             Self {
                 operations,

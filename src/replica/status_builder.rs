@@ -280,9 +280,10 @@ impl ReplicaStatusBuilder {
             reason(kind, detail);
         }
         if let Some(off) = blockers.clock_off_ms {
-            let detail =
-                format!("the clock is {off} ms from the median of the quorum's clocks: correct this machine's \
-                     clock");
+            let detail = format!(
+                "the clock is {off} ms from the median of the quorum's clocks: correct this machine's \
+                     clock"
+            );
             reason(NotReadyReason::ClockOff, detail);
         }
         reasons

@@ -77,11 +77,11 @@ impl CycleTimes {
         let began = observed.map_or(close, |observed| observed.from);
         let confirmed = closed.finality == Finality::Confirmed;
         let mut stage = CycleStage::new("observe", system_time(began), system_time(now))
-            .with("quorate.cycle", saturating_i64(closed.cycle.number()))
-            .with("quorate.window", saturating_i64(closed.window.index()))
-            .with("quorate.reports", saturating_i64(closed.reporters.len() as u64))
-            .with("quorate.series", saturating_i64(closed.series.len() as u64))
-            .with("quorate.confirmed", confirmed);
+            .with_attribute("quorate.cycle", saturating_i64(closed.cycle.number()))
+            .with_attribute("quorate.window", saturating_i64(closed.window.index()))
+            .with_attribute("quorate.reports", saturating_i64(closed.reporters.len() as u64))
+            .with_attribute("quorate.series", saturating_i64(closed.series.len() as u64))
+            .with_attribute("quorate.confirmed", confirmed);
         if let Some(ReportTimes { from, close, sent }) = observed {
             stage = stage
                 .with_child(CycleStage::new("window", system_time(from), system_time(close)))
@@ -98,9 +98,9 @@ impl CycleTimes {
             return;
         }
         let stage = CycleStage::new("decide", system_time(times.folded), system_time(now))
-            .with("quorate.cycle", saturating_i64(decided.cycle.number()))
-            .with("quorate.findings", saturating_i64(decided.findings.len() as u64))
-            .with("quorate.plans", saturating_i64(decided.plans.len() as u64));
+            .with_attribute("quorate.cycle", saturating_i64(decided.cycle.number()))
+            .with_attribute("quorate.findings", saturating_i64(decided.findings.len() as u64))
+            .with_attribute("quorate.plans", saturating_i64(decided.plans.len() as u64));
         self.tracer.record(self.cluster, decided.cycle, stage);
     }
 
@@ -110,7 +110,7 @@ impl CycleTimes {
         times.certified = Some(now);
         if self.tracer.is_on() {
             let stage = CycleStage::new("certify", system_time(derived), system_time(now))
-                .with("quorate.cycle", saturating_i64(cycle.number()));
+                .with_attribute("quorate.cycle", saturating_i64(cycle.number()));
             self.tracer.record(self.cluster, cycle, stage);
         }
     }
@@ -125,7 +125,7 @@ impl CycleTimes {
         if self.tracer.is_on() {
             let began = times.certified.or(times.decided).unwrap_or(times.folded);
             let stage = CycleStage::new("log", system_time(began), system_time(now))
-                .with("quorate.cycle", saturating_i64(cycle.number()));
+                .with_attribute("quorate.cycle", saturating_i64(cycle.number()));
             self.tracer.record(self.cluster, cycle, stage);
         }
     }

@@ -94,12 +94,12 @@ mod tests {
     use super::{MAX_HISTORY_SAMPLES, Trend};
     use quorate_types::UnixMillis;
 
-    const HOUR: i64 = 360;
+    const SAMPLES_PER_HOUR: i64 = 360;
 
     /// Builds a trend with one sample every ten seconds for `hours` hours.
-    fn trend(hours: i64, value: impl Fn(i64) -> i64) -> Trend {
+    fn build_trend(hours: i64, value: impl Fn(i64) -> i64) -> Trend {
         let mut trend = Trend::default();
-        (0..hours * HOUR)
+        (0..hours * SAMPLES_PER_HOUR)
             .for_each(|step| trend.add(UnixMillis::new(step.unsigned_abs() * 10_000), value(step)));
         assert!(trend.past.len() <= MAX_HISTORY_SAMPLES);
         trend
@@ -109,22 +109,25 @@ mod tests {
     fn a_crossing_is_predicted_from_a_slope_but_not_from_a_step_or_a_sawtooth() {
         let hour_of =
             |trend: Trend| trend.predict_crossing(0, 100).map(|at| (at.as_millis() + 1_800_000) / 3_600_000);
-        assert_eq!(hour_of(trend(6, |step| 100 * HOUR - step)), Some(100));
+        assert_eq!(hour_of(build_trend(6, |step| 100 * SAMPLES_PER_HOUR - step)), Some(100));
         assert_eq!(
-            hour_of(trend(72, |step| 100 * HOUR - step)),
+            hour_of(build_trend(72, |step| 100 * SAMPLES_PER_HOUR - step)),
             Some(100),
             "after the oldest samples have expired"
         );
-        assert_eq!(hour_of(trend(6, |step| 100 * HOUR + step)), None);
-        assert_eq!(hour_of(trend(6, |step| if step < 3 * HOUR { 90_000 } else { 10_000 })), None);
-        assert_eq!(hour_of(trend(6, |step| 90_000 - step % 50)), None);
+        assert_eq!(hour_of(build_trend(6, |step| 100 * SAMPLES_PER_HOUR + step)), None);
+        assert_eq!(
+            hour_of(build_trend(6, |step| if step < 3 * SAMPLES_PER_HOUR { 90_000 } else { 10_000 })),
+            None
+        );
+        assert_eq!(hour_of(build_trend(6, |step| 90_000 - step % 50)), None);
     }
 
     #[test]
     fn the_baseline_is_stable_when_recent_samples_change() {
-        let slower = trend(2, |step| if step < 2 * HOUR - 4 { 3 } else { 40 });
+        let slower = build_trend(2, |step| if step < 2 * SAMPLES_PER_HOUR - 4 { 3 } else { 40 });
         assert_eq!((slower.baseline(), slower.current()), (Some(3), Some(40)));
-        let spike = trend(2, |step| if step < 2 * HOUR - 2 { 3 } else { 900 });
+        let spike = build_trend(2, |step| if step < 2 * SAMPLES_PER_HOUR - 2 { 3 } else { 900 });
         assert_eq!((spike.baseline(), spike.current()), (Some(3), Some(3)));
     }
 }

@@ -156,7 +156,7 @@ impl CircuitBreaker {
     }
 
     /// Records a cancelled attempt, which counts as neither a success nor a failure.
-    pub const fn cancelled(&mut self, attempt: &AttemptToken) {
+    pub const fn record_cancellation(&mut self, attempt: &AttemptToken) {
         self.finish_attempt(attempt.is_probe);
     }
 
@@ -168,7 +168,7 @@ impl CircuitBreaker {
     }
 
     /// Ends the backoff early. Call this when there is another sign that the dependency may have recovered.
-    pub fn wake(&mut self, now: Millis) {
+    pub fn end_backoff(&mut self, now: Millis) {
         self.next_try = self.next_try.min(now);
     }
 
@@ -195,13 +195,13 @@ impl CircuitBreaker {
 
     /// Returns when the dependency last came up or went down.
     #[must_use]
-    pub const fn since(&self) -> Option<Millis> {
+    pub const fn state_changed_at(&self) -> Option<Millis> {
         self.since
     }
 
     /// Returns the number of completed attempts and the number of failed ones.
     #[must_use]
-    pub const fn counts(&self) -> (u64, u64) {
+    pub const fn attempt_and_failure_counts(&self) -> (u64, u64) {
         (self.attempts, self.failed)
     }
 }
@@ -218,6 +218,24 @@ impl CircuitBreakerLimits {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl CircuitBreaker {
+    pub const fn cancelled(&mut self, attempt: &AttemptToken) {
+        self.record_cancellation(attempt);
+    }
+
+    pub fn wake(&mut self, now: Millis) {
+        self.end_backoff(now);
+    }
+
+    #[must_use]
+    pub const fn since(&self) -> Option<Millis> {
+        self.state_changed_at()
+    }
+
+    #[must_use]
+    pub const fn counts(&self) -> (u64, u64) {
+        self.attempt_and_failure_counts()
+    }
+
     pub fn begin(&mut self, now: impl FnOnce() -> Millis) -> Option<AttemptToken> {
         self.try_start(now)
     }
@@ -279,16 +297,16 @@ mod tests {
     #[test]
     fn attempts_in_flight_are_limited_and_concurrent_failures_count_once() {
         let mut breaker = CircuitBreaker::new(LIMITS);
-        assert_eq!((breaker.state(), breaker.since()), (DependencyState::Untried, None));
+        assert_eq!((breaker.state(), breaker.state_changed_at()), (DependencyState::Untried, None));
         let mut attempts: Vec<_> = std::iter::from_fn(|| breaker.try_start(|| at(0))).collect();
         assert_eq!(attempts.len(), 3);
         assert!(!breaker.record_success(attempts.pop().expect("there are three"), || at(10)));
-        assert_eq!((breaker.state(), breaker.since()), (DependencyState::Up, Some(at(10))));
+        assert_eq!((breaker.state(), breaker.state_changed_at()), (DependencyState::Up, Some(at(10))));
         for attempt in attempts {
             breaker.record_failure(attempt, at(20), None, 0);
         }
         assert_eq!(
-            (breaker.state(), breaker.since(), breaker.counts()),
+            (breaker.state(), breaker.state_changed_at(), breaker.attempt_and_failure_counts()),
             (DependencyState::Away, Some(at(20)), (3, 2))
         );
         assert_eq!(breaker.remaining_backoff(at(20)), at(80), "two concurrent failures count as one");
@@ -303,14 +321,17 @@ mod tests {
         let probe = breaker.try_start(|| at(80)).expect("the backoff has expired");
         assert_eq!(breaker.state(), DependencyState::Probing);
         assert!(breaker.try_start(|| at(9_000)).is_none());
-        breaker.cancelled(&probe);
+        breaker.record_cancellation(&probe);
         let probe = breaker.try_start(|| at(9_000)).expect("the previous probe was cancelled");
         breaker.record_failure(probe, at(9_000), None, 0);
-        assert_eq!((breaker.remaining_backoff(at(9_000)), breaker.since()), (at(160), Some(at(0))));
-        breaker.wake(at(9_001));
+        assert_eq!(
+            (breaker.remaining_backoff(at(9_000)), breaker.state_changed_at()),
+            (at(160), Some(at(0)))
+        );
+        breaker.end_backoff(at(9_001));
         let probe = breaker.try_start(|| at(9_001)).expect("the backoff was ended early");
         assert!(breaker.record_success(probe, || at(9_002)), "the dependency was down");
-        assert_eq!((breaker.state(), breaker.since()), (DependencyState::Up, Some(at(9_002))));
+        assert_eq!((breaker.state(), breaker.state_changed_at()), (DependencyState::Up, Some(at(9_002))));
         assert!(breaker.try_start(|| at(9_002)).is_some() && breaker.try_start(|| at(9_002)).is_some());
     }
 

@@ -3,7 +3,7 @@
 //! columns count characters.
 
 mod duration;
-pub use duration::{DurationText, parse_span};
+pub use duration::{DurationText, parse_duration_text};
 
 use std::fmt;
 use strsim::levenshtein;

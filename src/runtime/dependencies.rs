@@ -87,7 +87,7 @@ impl SharedCircuitBreaker {
     }
 
     /// Waits until an attempt is allowed, then starts it.
-    pub async fn ready(&self) -> InFlightAttempt {
+    pub async fn wait_and_start(&self) -> InFlightAttempt {
         loop {
             match self.try_start() {
                 Some(attempt) => return attempt,
@@ -103,8 +103,8 @@ impl SharedCircuitBreaker {
     }
 
     /// Ends the backoff early. Call this when there is another sign that the dependency may have recovered.
-    pub fn wake(&self) {
-        self.lock().breaker.wake(self.0.clock.elapsed());
+    pub fn end_backoff(&self) {
+        self.lock().breaker.end_backoff(self.0.clock.elapsed());
     }
 
     /// Returns whether the dependency is down.
@@ -117,7 +117,7 @@ impl SharedCircuitBreaker {
     #[must_use]
     pub fn status(&self) -> DependencyStatus {
         let known = self.lock();
-        let (attempts, failures) = known.breaker.counts();
+        let (attempts, failures) = known.breaker.attempt_and_failure_counts();
         DependencyStatus {
             name: self.0.name.clone(),
             state: known.breaker.state(),
@@ -175,7 +175,7 @@ pub struct InFlightAttempt {
 
 impl InFlightAttempt {
     /// Records that the attempt succeeded. Returns `true` if the dependency was down until now.
-    pub fn succeeded(mut self) -> bool {
+    pub fn record_success(mut self) -> bool {
         let Some(attempt) = self.attempt.take() else { return false };
         let mut known = self.breaker.lock();
         let was_away = known.breaker.record_success(attempt, || self.breaker.0.clock.elapsed());
@@ -187,7 +187,7 @@ impl InFlightAttempt {
 
     /// Records that the attempt failed with the given error. `asked` is the retry delay that the dependency
     /// requested.
-    pub fn failed(mut self, failure: impl Display, asked: Option<Duration>) {
+    pub fn record_failure(mut self, failure: impl Display, asked: Option<Duration>) {
         let asked = asked.map(|asked| Millis::new(u64::try_from(asked.as_millis()).unwrap_or(u64::MAX)));
         // If no random number is available, the only effect is that the backoff has no jitter.
         let (now, random) = (self.breaker.0.clock.elapsed(), getrandom::u64().unwrap_or_default());
@@ -206,7 +206,7 @@ impl InFlightAttempt {
 impl Drop for InFlightAttempt {
     fn drop(&mut self) {
         if let Some(attempt) = &self.attempt {
-            self.breaker.lock().breaker.cancelled(attempt);
+            self.breaker.lock().breaker.record_cancellation(attempt);
         }
     }
 }
@@ -214,6 +214,14 @@ impl Drop for InFlightAttempt {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl SharedCircuitBreaker {
+    pub async fn ready(&self) -> InFlightAttempt {
+        self.wait_and_start().await
+    }
+
+    pub fn wake(&self) {
+        self.end_backoff();
+    }
+
     #[must_use]
     pub fn begin(&self) -> Option<InFlightAttempt> {
         self.try_start()
@@ -233,8 +241,16 @@ impl SharedCircuitBreaker {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl InFlightAttempt {
+    pub fn succeeded(self) -> bool {
+        self.record_success()
+    }
+
+    pub fn failed(self, failure: impl Display, asked: Option<Duration>) {
+        self.record_failure(failure, asked);
+    }
+
     pub fn answered(self) -> bool {
-        self.succeeded()
+        self.record_success()
     }
 }
 
@@ -253,12 +269,12 @@ mod tests {
         };
         let dependency = SharedCircuitBreaker::new("database", limits);
         drop(dependency.try_start().expect("no attempt is in flight"));
-        dependency.try_start().expect("the other one was dropped").failed("it is away", None);
+        dependency.try_start().expect("the other one was dropped").record_failure("it is away", None);
         let status = dependency.status();
         assert_eq!((status.name.as_str(), status.state), ("database", DependencyState::Away));
         assert_eq!((status.trouble.as_deref(), status.attempts, status.failures), (Some("it is away"), 1, 1));
         assert!(status.since_ms.is_some() && status.next_try_ms.is_some() && dependency.is_down());
-        assert!(dependency.ready().await.succeeded(), "the dependency was down");
+        assert!(dependency.wait_and_start().await.record_success(), "the dependency was down");
         let status = dependency.status();
         assert_eq!((status.state, status.next_try_ms, status.failures), (DependencyState::Up, None, 1));
     }

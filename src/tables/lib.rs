@@ -143,7 +143,7 @@ impl<'t> CsvTable<'t> {
 
     /// Returns whether the table has a header row.
     #[must_use]
-    pub const fn is_named(&self) -> bool {
+    pub const fn has_header(&self) -> bool {
         self.header.is_in_file
     }
 
@@ -155,7 +155,7 @@ impl<'t> CsvTable<'t> {
 
     /// Returns the names of all columns, in order.
     #[must_use]
-    pub fn names(&self) -> &[String] {
+    pub fn column_names(&self) -> &[String] {
         &self.header.names
     }
 
@@ -177,7 +177,7 @@ impl<'t> CsvTable<'t> {
         self.records().map(|text::CsvRecord { line, cells, has_unclosed_quote }| {
             let row = CsvRow { table: self, line, cells };
             if has_unclosed_quote {
-                return Err(row.refuse(None, "a quoted cell starts here but has no closing quote"));
+                return Err(row.build_error(None, "a quoted cell starts here but has no closing quote"));
             }
             let most = self.header.names.len();
             if row.cells.iter().skip(most).any(|cell| !cell.is_empty()) {
@@ -188,7 +188,7 @@ impl<'t> CsvTable<'t> {
                     row.cells.len(),
                     self.header.names.join(", ")
                 );
-                return Err(row.refuse(None, why));
+                return Err(row.build_error(None, why));
             }
             Ok(row)
         })
@@ -333,7 +333,7 @@ impl CsvRow<'_> {
     }
 
     /// Builds an error about this row, or about its cell in `column`.
-    pub fn refuse(&self, column: Option<usize>, why: impl Into<String>) -> TableError {
+    pub fn build_error(&self, column: Option<usize>, why: impl Into<String>) -> TableError {
         let column = column.and_then(|column| self.table.header.names.get(column).cloned());
         TableError { line: self.line, column, why: why.into() }
     }
@@ -355,7 +355,7 @@ impl CsvRow<'_> {
                 "the row has only {} cell(s), so this column is missing; is a comma missing?",
                 self.cells.len()
             );
-            return Err(self.refuse(Some(column), why));
+            return Err(self.build_error(Some(column), why));
         };
         if number::is_missing(text) {
             return Ok(None);
@@ -365,7 +365,7 @@ impl CsvRow<'_> {
                 "{:?} is not a number, such as 12.5 or -3e-4; leave the cell empty if there is no value",
                 excerpt(text)
             );
-            self.refuse(Some(column), why)
+            self.build_error(Some(column), why)
         })?;
         self.resolve_number(column, text, number).map(Some)
     }
@@ -379,7 +379,7 @@ impl CsvRow<'_> {
                     Some(decimal) if decimal == mark => Ok(fraction),
                     Some(_) => Ok(whole),
                     // Suggest four digits after the mark, which can only be read as a fraction.
-                    None => Err(self.refuse(
+                    None => Err(self.build_error(
                         Some(column),
                         format!(
                             "{text:?} is ambiguous: it could mean {whole} or {fraction}; write {whole} \
@@ -398,7 +398,7 @@ impl CsvRow<'_> {
     pub fn time(&self) -> Result<(Cow<'_, str>, UnixMillis), TableError> {
         let CsvTable { header, .. } = self.table;
         let written = header.time_text(&self.cells);
-        let refuse = |why: String| self.refuse(Some(header.time), why);
+        let refuse = |why: String| self.build_error(Some(header.time), why);
         let at = if let Some(number) = number::parse(&written) {
             let digits = self.resolve_number(header.time, &written, number)?;
             if time::is_serial_date(&digits) && self.table.has_serial_dates() {
@@ -446,8 +446,26 @@ fn excerpt(text: &str) -> String {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl<'t> CsvTable<'t> {
+    #[must_use]
+    pub const fn is_named(&self) -> bool {
+        self.has_header()
+    }
+
+    #[must_use]
+    pub fn names(&self) -> &[String] {
+        self.column_names()
+    }
+
     pub fn others(&self) -> impl Iterator<Item = usize> {
         self.value_columns()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl CsvRow<'_> {
+    pub fn refuse(&self, column: Option<usize>, why: impl Into<String>) -> TableError {
+        self.build_error(column, why)
     }
 }
 

@@ -37,16 +37,16 @@ const SAMPLES: [SampleParts; 4] = [
 
 impl SampleParts {
     /// Returns the sample's time in seconds since 1970.
-    fn seconds(&self) -> u64 {
+    fn unix_seconds(&self) -> u64 {
         // 1 April 2024 is day 19,814 since 1970.
         u64::from((19_813 + self.day) * 86_400 + self.hour * 3600 + self.minute * 60)
     }
 
-    fn hundredths(&self) -> u32 {
+    fn value_in_hundredths(&self) -> u32 {
         (self.thousands * 1000 + self.units) * 100 + self.hundredths
     }
 
-    fn number(&self, group: &str, decimal: char) -> String {
+    fn format_value(&self, group: &str, decimal: char) -> String {
         let Self { thousands, units, hundredths, .. } = self;
         if *thousands == 0 {
             format!("{units}{decimal}{hundredths:02}")
@@ -56,11 +56,11 @@ impl SampleParts {
     }
 
     /// Returns the sample's time in each format, with the format's name.
-    fn times(&self) -> Vec<(&'static str, String)> {
+    fn time_in_each_format(&self) -> Vec<(&'static str, String)> {
         let Self { day, hour, minute, .. } = self;
         let half = if *hour < 12 { "AM" } else { "PM" };
         let twelve = (hour + 11) % 12 + 1;
-        let seconds = self.seconds();
+        let seconds = self.unix_seconds();
         vec![
             ("ISO 8601", format!("2024-04-{day:02}T{hour:02}:{minute:02}:00Z")),
             ("SQL", format!("2024-04-{day:02} {hour:02}:{minute:02}:00")),
@@ -108,7 +108,7 @@ fn format_row(cells: &[&str], separator: char) -> String {
 }
 
 /// Returns the same table in each layout that programs produce.
-fn layouts(header: &[&str], rows: &[Vec<&str>], separator: char) -> Vec<(&'static str, String)> {
+fn table_in_each_layout(header: &[&str], rows: &[Vec<&str>], separator: char) -> Vec<(&'static str, String)> {
     let body: Vec<String> = rows.iter().map(|cells| format_row(cells, separator)).collect();
     let (header, all) = (format_row(header, separator), body.concat());
     let blank = separator.to_string().repeat(2) + "\n";
@@ -122,7 +122,7 @@ fn layouts(header: &[&str], rows: &[Vec<&str>], separator: char) -> Vec<(&'stati
 }
 
 /// Returns the same text in each encoding and with each kind of line ending.
-fn encodings(text: &str) -> Vec<(&'static str, Vec<u8>)> {
+fn text_in_each_encoding(text: &str) -> Vec<(&'static str, Vec<u8>)> {
     let utf16 = |bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
         "\u{feff}".encode_utf16().chain(text.encode_utf16()).flat_map(bytes).collect()
     };
@@ -147,23 +147,24 @@ fn encodings(text: &str) -> Vec<(&'static str, Vec<u8>)> {
 fn every_common_table_format_parses_to_the_same_samples() {
     let expected: ParsedRows = SAMPLES
         .iter()
-        .map(|sample| (sample.seconds() * 1000, Some(f64::from(sample.hundredths()) / 100.0)))
+        .map(|sample| (sample.unix_seconds() * 1000, Some(f64::from(sample.value_in_hundredths()) / 100.0)))
         .collect();
-    let forms = SAMPLES[0].times().len();
+    let forms = SAMPLES[0].time_in_each_format().len();
     let mut tables = 0;
     for (group, decimal) in NUMBER_FORMATS {
         for form in 0..forms {
-            let times: Vec<_> = SAMPLES.iter().map(|sample| sample.times().swap_remove(form)).collect();
-            let numbers: Vec<_> = SAMPLES.iter().map(|sample| sample.number(group, decimal)).collect();
+            let times: Vec<_> =
+                SAMPLES.iter().map(|sample| sample.time_in_each_format().swap_remove(form)).collect();
+            let numbers: Vec<_> = SAMPLES.iter().map(|sample| sample.format_value(group, decimal)).collect();
             for separator in [',', ';', '\t'] {
                 let rows = times.iter().zip(&numbers);
                 let rows: Vec<Vec<&str>> =
                     rows.map(|((_, time), number)| vec![number.as_str(), "Köln", time.as_str()]).collect();
                 // Rotate through the layouts and encodings, because testing every combination would take
                 // thousands of tables.
-                let layouts = layouts(&["Value", "host", "Time"], &rows, separator);
+                let layouts = table_in_each_layout(&["Value", "host", "Time"], &rows, separator);
                 let (layout, text) = &layouts[tables % layouts.len()];
-                let stored = encodings(text);
+                let stored = text_in_each_encoding(text);
                 let (storage, bytes) = &stored[tables / layouts.len() % stored.len()];
                 tables += 1;
                 let form = times[0].0;
@@ -179,7 +180,7 @@ fn every_common_table_format_parses_to_the_same_samples() {
 
 /// Each row has a time as text and the expected milliseconds since 1970.
 #[test]
-fn times_have_zones_and_fractions() {
+fn times_with_zones_and_fractional_seconds_are_parsed() {
     let rows = [
         ("1970-01-01", Some(0)),
         ("2000-02-29T23:59:59Z", Some(951_868_799_000)),
@@ -219,7 +220,7 @@ fn times_have_zones_and_fractions() {
 }
 
 #[test]
-fn numbers_have_signs_groups_and_exponents() {
+fn numbers_with_signs_digit_grouping_and_exponents_are_parsed() {
     let rows = [
         ("1990", Some(1990.0)),
         ("1.990", Some(1.99)),
@@ -286,10 +287,22 @@ fn ambiguous_or_invalid_input_is_rejected_with_its_line_and_a_fix() {
         (b"\n\ntime,load\nx,1", "line 3: no header row found", "`timestamp,value`"),
         (b"PK\x03\x04rest", "line 1: the file is a workbook", "save the sheet as CSV"),
         (b"time,value\n1,1\n2,1,990", "line 3: the row has 3 cells, but the header has 2", "without commas"),
-        (b"time,value,\n1,1,\n2,1,990", "line 3: the row has 3 cells, but the header has 2", "without commas"),
+        (
+            b"time,value,\n1,1,\n2,1,990",
+            "line 3: the row has 3 cells, but the header has 2",
+            "without commas",
+        ),
         (b"time,value\n\n1", "line 3, column value: the row has only 1 cell(s)", "comma"),
-        (b"time,value\n1,\"1,990\"", "line 2, column value: \"1,990\" is ambiguous: it could mean 1990 or 1.990", "1.9900"),
-        (b"time;value\r\n1;1.990", "line 2, column value: \"1.990\" is ambiguous: it could mean 1990 or 1.990", "1.9900"),
+        (
+            b"time,value\n1,\"1,990\"",
+            "line 2, column value: \"1,990\" is ambiguous: it could mean 1990 or 1.990",
+            "1.9900",
+        ),
+        (
+            b"time;value\r\n1;1.990",
+            "line 2, column value: \"1.990\" is ambiguous: it could mean 1990 or 1.990",
+            "1.9900",
+        ),
         (b"time;value\n1;1,5\n2;1.5\n3;1.990", "line 4, column value: \"1.990\" may be", "write 1990"),
         (
             b"time;value\n04/05/2024;1",

@@ -206,11 +206,11 @@ pub struct InvalidName {
 
 const MAX_NAME_BYTES: usize = 128;
 
-/// The pattern that [`checked_name`] accepts, for the OpenAPI schema.
+/// The pattern that [`validate_name`] accepts, for the OpenAPI schema.
 #[cfg(feature = "schema")]
 const NAME_PATTERN: &str = "^[a-zA-Z0-9._/:-]{1,128}$";
 
-fn checked_name(what: &'static str, name: String) -> Result<String, InvalidName> {
+fn validate_name(what: &'static str, name: String) -> Result<String, InvalidName> {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/:".contains(&byte);
     if (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(allowed) {
         Ok(name)
@@ -233,7 +233,7 @@ macro_rules! name {
             /// # Errors
             /// Returns [`InvalidName`] if the name is empty, too long, or contains any other character.
             pub fn new(name: impl Into<String>) -> Result<Self, InvalidName> {
-                checked_name($what, name.into()).map(Self)
+                validate_name($what, name.into()).map(Self)
             }
 
             /// Returns the name as a string slice.

@@ -27,7 +27,9 @@ pub enum KeyError {
     #[error("the public key is not in its canonical encoding")]
     NotCanonical,
     /// The point has small order, so signatures under this key can be forged.
-    #[error("the public key is weak: it has a small order, so its signatures can be forged; generate a new key")]
+    #[error(
+        "the public key is weak: it has a small order, so its signatures can be forged; generate a new key"
+    )]
     Weak,
     /// The key is not 32 bytes long.
     #[error("a key must be 32 bytes long")]

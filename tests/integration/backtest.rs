@@ -36,7 +36,7 @@ const DRAIN_POLICY: &str = "examples/plants/drain.toml";
 
 /// Returns the command for a plant (a simulated system) that answers each request with a tank level of 500,
 /// and runs the Python statement `fourth` before its fourth response.
-fn scripted_plant(fourth: &str) -> String {
+fn scripted_simulation(fourth: &str) -> String {
     format!(
         r#"python3 -c '
 import json, sys
@@ -51,7 +51,7 @@ for number, line in enumerate(sys.stdin, 1):
 }
 
 #[test]
-fn a_python_plant_runs_to_completion_deterministically() {
+fn a_backtest_against_a_python_simulation_completes_deterministically() {
     let run = || backtest(DRAIN_POLICY, "python3 examples/plants/drain.py", &[]);
     let (one, other) = (run(), run());
     assert_eq!(one.status.code(), Some(0), "{}", stderr_text(&one));
@@ -101,7 +101,7 @@ fn a_service_scales_up_immediately_and_scales_down_after_a_quiet_period() {
 /// Each test case has a Python statement that replaces the fourth response of the plant (the simulated
 /// system), and the expected error message.
 #[test]
-fn a_failing_plant_stops_the_backtest_with_its_last_state_and_the_reason() {
+fn a_failing_simulation_stops_the_backtest_which_shows_the_last_state_and_the_reason() {
     let rows = [
         ("sys.exit(3)", "the plant (the --plant command) exited before it wrote line 4 (exit status: 3)"),
         ("print(\"hello\", flush=True)", "line 4 of the plant program's output, column 1: expected value"),
@@ -115,10 +115,13 @@ fn a_failing_plant_stops_the_backtest_with_its_last_state_and_the_reason() {
             "line 4 of the plant program's output, field now_ms: 1800000004001 is not the order's \
                  time, 1800000004000",
         ),
-        ("print(\"[\" * (5 << 20), flush=True)", "output line 4 of the plant (the --plant command) is longer than 4194304 bytes"),
+        (
+            "print(\"[\" * (5 << 20), flush=True)",
+            "output line 4 of the plant (the --plant command) is longer than 4194304 bytes",
+        ),
     ];
     for (fourth, expected) in rows {
-        let output = backtest(DRAIN_POLICY, &scripted_plant(fourth), &["--time-out", "10m"]);
+        let output = backtest(DRAIN_POLICY, &scripted_simulation(fourth), &["--time-out", "10m"]);
         let complaint = stderr_text(&output);
         assert_eq!(output.status.code(), Some(1), "{fourth}: {complaint}");
         assert!(complaint.contains(expected), "{fourth} is reported: {complaint}");
@@ -136,7 +139,7 @@ fn a_failing_plant_stops_the_backtest_with_its_last_state_and_the_reason() {
 
 /// The plant (the simulated system) never prints anything, so the result does not depend on machine load.
 #[test]
-fn a_silent_plant_fails_after_the_configured_timeout() {
+fn a_backtest_against_a_silent_simulation_fails_after_the_configured_timeout() {
     let output = backtest(DRAIN_POLICY, "sleep 600", &["--time-out", "50ms"]);
     let complaint = stderr_text(&output);
     assert_eq!(output.status.code(), Some(1), "{complaint}");
@@ -192,7 +195,7 @@ for number, line in enumerate(sys.stdin, 1):
 }
 
 #[test]
-fn a_plant_that_ignores_its_input_is_killed_with_its_child_processes() {
+fn a_simulation_that_ignores_its_input_is_killed_with_its_child_processes() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let number = directory.path().join("number");
     let plant = format!(

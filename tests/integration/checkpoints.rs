@@ -39,7 +39,7 @@ async fn a_new_replica_with_an_empty_disk_and_database_joins_a_pruned_cluster() 
     for index in 0..3 {
         cluster.eventually("the first segment to be gone", || {
             cluster
-                .segments(index)
+                .journal_segments(index)
                 .first()
                 .filter(|path| !path.ends_with("0000000000000001.journal"))
                 .cloned()
@@ -77,9 +77,9 @@ async fn a_new_replica_with_an_empty_disk_and_database_joins_a_pruned_cluster() 
     // the first block. Everything in the backup must be restored, and of the later blocks only those pruned
     // from the journal may be missing.
     let backup = cluster.directory.path().join("r0.dump");
-    run("pg_dump", &["--format=custom", "--file", &backup.to_string_lossy(), &first]);
+    run_postgres_tool("pg_dump", &["--format=custom", "--file", &backup.to_string_lossy(), &first]);
     recreate_database(&first).await;
-    run("pg_restore", &["--exit-on-error", "--dbname", &first, &backup.to_string_lossy()]);
+    run_postgres_tool("pg_restore", &["--exit-on-error", "--dbname", &first, &backup.to_string_lossy()]);
     let height = cluster.status(0).expect("the replica is running").height;
     let stored = cluster.eventually("r0's database to resume", || {
         let store = cluster.status(0)?.store;
@@ -96,7 +96,7 @@ async fn a_new_replica_with_an_empty_disk_and_database_joins_a_pruned_cluster() 
     assert!(is_whole, "a block is missing that the gap {:?} does not cover", stored.gap);
 }
 
-fn run(program: &str, arguments: &[&str]) {
+fn run_postgres_tool(program: &str, arguments: &[&str]) {
     let output = Command::new(program).args(arguments).output().expect("the Postgres tools are installed");
     assert!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr));
 }
@@ -148,7 +148,7 @@ async fn a_replica_that_was_down_for_many_checkpoints_catches_up_under_load_and_
 
     cluster.wait_for_checkpoints(1, 6);
     for index in 0..REPLICAS {
-        let segments = cluster.segments(index);
+        let segments = cluster.journal_segments(index);
         assert!(segments.len() <= MAX_JOURNAL_SEGMENTS, "r{index}: {segments:?}");
         let status = cluster.status(index).expect("the replica is running");
         assert!(!status.not_ready.iter().any(|why| why.reason == NotReadyReason::Diverged), "{status:?}");

@@ -47,14 +47,14 @@ fn a_wrong_command_line_is_a_usage_error_that_names_the_mistake() {
 }
 
 #[test]
-fn the_api_is_printed_without_a_replica() {
+fn the_openapi_document_is_printed_without_a_running_replica() {
     let (code, stdout, stderr) = run(&["api"]);
     assert_eq!((code, stderr.as_str()), (Some(0), ""));
     assert_eq!(stdout, include_str!("../../docs/openapi.json"));
 }
 
 /// Runs `quorate hazards` and returns each finding as its kind and the last component of its dataset name.
-fn hazards(arguments: &[&str]) -> Vec<String> {
+fn run_hazards(arguments: &[&str]) -> Vec<String> {
     let (code, stdout, stderr) = run(&[&["hazards", "-o", "jsonl", "--in"], arguments].concat());
     assert_eq!((code, stderr.as_str()), (Some(0), ""));
     assert!(!stdout.contains("SELECT") && !stdout.contains("pg_sleep"), "{stdout}");
@@ -65,11 +65,11 @@ fn hazards(arguments: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn the_hazards_of_a_real_airflow_are_found() {
+fn hazards_are_found_in_lineage_recorded_from_a_real_airflow() {
     const RACES: &str = "examples/lineage/airflow-races.jsonl.gz";
-    let (found, read) = (hazards(&[RACES]), "read_while_written revenue");
+    let (found, read) = (run_hazards(&[RACES]), "read_while_written revenue");
     assert_eq!(found, ["lost_update stock", read, "two_writers revenue", read, "waiting_circle produce"]);
-    assert!(hazards(&[RACES, "--all"]).len() > found.len());
+    assert!(run_hazards(&[RACES, "--all"]).len() > found.len());
     let (code, stdout, _) = run(&["hazards", "--check", "--in", RACES]);
     assert_eq!(code, Some(3));
     let first = stdout.split("\n\n").next().expect("there is a finding");
@@ -80,11 +80,11 @@ fn the_hazards_of_a_real_airflow_are_found() {
 }
 
 #[test]
-fn hazards_reports_every_damaged_table_of_the_recorded_trials_with_one_false_positive() {
+fn the_hazards_command_finds_every_table_that_recorded_races_damaged_with_one_false_positive() {
     let damaged: std::collections::BTreeMap<String, bool> =
         serde_json::from_str(include_str!("../../examples/lineage/airflow-trials.damaged.json"))
             .expect("it is JSON");
-    let found = hazards(&["examples/lineage/airflow-trials.jsonl.gz"]);
+    let found = run_hazards(&["examples/lineage/airflow-trials.jsonl.gz"]);
     let is_found = |table| found.iter().any(|found| found.ends_with(&format!(" {table}")));
     let wrong: Vec<_> =
         damaged.iter().filter(|(table, is_damaged)| is_found(*table) != **is_damaged).collect();
@@ -116,7 +116,7 @@ fn events_are_read_from_directories_and_json_documents_and_bad_lines_are_skipped
         "c",
         format!("{{\"cut\": 1,\r\n{}\r\n\r\n{}", event(3, "COMPLETE", "a"), event(4, "COMPLETE", "b")),
     );
-    assert_eq!(hazards(&[path]), ["two_writers t"]);
+    assert_eq!(run_hazards(&[path]), ["two_writers t"]);
     assert!(run(&["hazards", "--in", path]).1.contains("2 bad_event: "));
 }
 
@@ -248,7 +248,7 @@ fn a_full_disk_is_reported_as_an_error() {
 }
 
 #[test]
-fn old_spellings_work_but_are_hidden_from_help_completions_and_man_pages() {
+fn old_command_line_names_work_but_are_hidden_from_help_completions_and_man_pages() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let out = directory.path().join("man1");
     assert_eq!(run(&["man", "--out", &out.to_string_lossy()]).0, Some(0));
@@ -287,7 +287,7 @@ fn config_check_warns_and_strict_makes_warnings_errors() {
 }
 
 #[test]
-fn policy_check_only_warns_if_the_replicas_of_the_environment_are_down() {
+fn policy_check_warns_instead_of_failing_if_replicas_set_by_environment_variable_are_down() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     drop(listener);

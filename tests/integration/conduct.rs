@@ -23,7 +23,7 @@ use quorate_types::{Protocol, ReplicaIndex};
 use serde_json::Value;
 use sqlx::{Connection as _, PgConnection};
 
-fn start() -> DevTestCluster {
+fn start_cluster() -> DevTestCluster {
     let cluster = DevTestCluster::start(&Options { no_agents: true, ..Options::default() });
     cluster.wait_for_event("r0", "window_final", |reported| reported["reports"] == REPLICAS);
     cluster
@@ -82,9 +82,9 @@ fn stored_case(cluster: &DevTestCluster, replica: i32) -> Option<Vec<String>> {
 }
 
 #[test]
-fn a_double_voter_is_quarantined_its_case_verifies_offline_and_the_owners_lift_it() {
-    let mut adversary = Command::new(adversaries::program());
-    let mut cluster = start();
+fn a_double_voter_is_quarantined_with_offline_proof_and_the_owners_lift_the_quarantine() {
+    let mut adversary = Command::new(adversaries::build_byzantine_binary());
+    let mut cluster = start_cluster();
     assert_eq!(
         sign_until_approved(&cluster, "replica set --respond on --quarantine 1d"),
         3,
@@ -106,7 +106,9 @@ fn a_double_voter_is_quarantined_its_case_verifies_offline_and_the_owners_lift_i
         reported["fact"]["response"] == "quarantine" && reported["fact"]["in_force"] == true
     });
     let is_reported = |accounts: &Vec<String>| {
-        accounts.iter().any(|it| it.starts_with("response to misbehaviour of r3 started: quarantine, because of double_vote"))
+        accounts.iter().any(|it| {
+            it.starts_with("response to misbehaviour of r3 started: quarantine, because of double_vote")
+        })
     };
     let accounts =
         cluster.eventually("the case in Postgres", || stored_case(&cluster, 3).filter(is_reported));
@@ -168,7 +170,7 @@ fn drill_until(cluster: &DevTestCluster, failure: &str, shows: impl Fn() -> bool
 
 #[test]
 fn each_drill_injects_its_fault_and_produces_a_report() {
-    let mut cluster = start();
+    let mut cluster = start_cluster();
     let engine = cluster.start_engine();
     let refused = run(&cluster, Some(0), "drill stop-leader r1");
     last_json_line(&refused, 4);
@@ -251,8 +253,8 @@ fn submit_standby_root(
 }
 
 #[test]
-fn the_protocol_follows_the_threat_level_if_the_owners_signed_standby_roots() {
-    let mut cluster = start();
+fn pre_signed_roots_switch_the_consensus_protocol_when_the_threat_level_changes() {
+    let mut cluster = start_cluster();
     sign_until_approved(&cluster, "replica set --switch off --switch-pause 10s");
     submit_standby_root(&cluster, "pbft", "root.json", |words| run(&cluster, None, words));
     submit_standby_root(&cluster, "hotstuff-2", "pbft.json", |words| {

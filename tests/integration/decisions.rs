@@ -95,10 +95,10 @@ fn decode_telemetry(requests: &[RecordedRequest]) -> RecordedTelemetry {
 
 /// Returns the genesis for the demo policy.
 fn genesis() -> Genesis {
-    genesis_of(include_str!("../../examples/policies/airflow.toml"))
+    parse_genesis(include_str!("../../examples/policies/airflow.toml"))
 }
 
-fn genesis_of(text: &str) -> Genesis {
+fn parse_genesis(text: &str) -> Genesis {
     let file = PolicyFile::parse("policy.toml", text).expect("the example is valid");
     let agent = SecretKey::from_seed(&[77; 32]).public();
     let completion = GenesisDefaults {
@@ -235,16 +235,16 @@ impl InProcessCluster {
             self.cycles[index].report(window, closed.summary, &closed.unseen, signed_at);
         }
         for pause in [100, 2_000] {
-            self.settle();
+            self.run_until_idle();
             for cycle in &mut self.cycles {
                 cycle.tick(now.plus(Millis::new(pause)));
             }
         }
-        self.settle();
+        self.run_until_idle();
     }
 
     /// Commits submitted commands and delivers endorsements until none are left.
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         loop {
             self.collect_cycle_outputs();
             let (commands, endorsements) =
@@ -375,7 +375,7 @@ fn the_incident_grows_the_pool_once_and_the_silent_scheduler_only_yields_finding
 
 /// Runs `quorate plan` in a directory that contains only these files, with no network, database or
 /// configuration.
-fn quorate_plan(files: &[(&str, &[u8])], arguments: &[&str]) -> std::process::Output {
+fn run_plan_command(files: &[(&str, &[u8])], arguments: &[&str]) -> std::process::Output {
     let directory = tempfile::tempdir().expect("a temporary directory");
     for (name, bytes) in files {
         std::fs::write(directory.path().join(name), bytes).expect("the directory is writable");
@@ -397,7 +397,7 @@ fn envelope(plan: &Plan) -> Vec<u8> {
 fn the_temporal_policy_adds_workers_when_activities_wait() {
     let text = include_str!("../../examples/policies/temporal.toml");
     let genesis =
-        genesis_of(&text.replace("for = \"30s\"", "for = \"0s\"").replace("for = \"1m\"", "for = \"0s\""));
+        parse_genesis(&text.replace("for = \"30s\"", "for = \"0s\"").replace("for = \"1m\"", "for = \"0s\""));
     let telemetry = decode_telemetry(&read_recording("tests/data/temporal-cumulative.otlp.gz"));
     let decisions = decide(&telemetry, &genesis, DeliveryOrder::AsRecorded);
     let plans: Vec<_> =
@@ -429,12 +429,12 @@ fn every_plan_is_replayed_and_explained_from_its_bundle_in_an_empty_directory() 
         let bundle = bundle.expect("its evidence is kept");
         let envelope = envelope(plan);
         let files = [("bundle", &bundle[..]), ("plan.json", &envelope)];
-        let replayed = quorate_plan(&files, &["replay", "--bundle", "bundle", "--plan", "plan.json"]);
+        let replayed = run_plan_command(&files, &["replay", "--bundle", "bundle", "--plan", "plan.json"]);
         assert_eq!(replayed.status.code(), Some(0), "{replayed:?}");
         let output = String::from_utf8_lossy(&replayed.stdout).into_owned();
         assert!(output.contains(&Digest::of(&plan.to_bytes()).to_string()), "{output}");
         assert!(output.contains("the certified plan has exactly these bytes"), "{output}");
-        let explained = quorate_plan(&files, &["explain", "--bundle", "bundle", "--plan", "plan.json"]);
+        let explained = run_plan_command(&files, &["explain", "--bundle", "bundle", "--plan", "plan.json"]);
         assert_eq!(explained.status.code(), Some(0), "{explained:?}");
         let output = String::from_utf8_lossy(&explained.stdout).into_owned();
         assert!(output.contains(", which matches the served plan") && !output.contains("NOT"), "{output}");
@@ -442,7 +442,7 @@ fn every_plan_is_replayed_and_explained_from_its_bundle_in_an_empty_directory() 
         let forged =
             self::envelope(&Plan { expires_at: plan.expires_at.plus(Millis::new(1)), ..plan.clone() });
         let files = [("bundle", &bundle[..]), ("plan.json", &forged)];
-        let refused = quorate_plan(&files, &["replay", "--bundle", "bundle", "--plan", "plan.json"]);
+        let refused = run_plan_command(&files, &["replay", "--bundle", "bundle", "--plan", "plan.json"]);
         assert_eq!(refused.status.code(), Some(4), "{refused:?}");
         let output = String::from_utf8_lossy(&refused.stderr).into_owned();
         assert!(output.contains("the plan has expires_at"), "{output}");
@@ -450,7 +450,7 @@ fn every_plan_is_replayed_and_explained_from_its_bundle_in_an_empty_directory() 
     let (_, first) = &decisions.plans[0];
     let bundle = decisions.bundles.iter().find(|bundle| Digest::of(bundle) == first.evidence);
     let bundle = bundle.expect("its evidence is kept");
-    let explained = quorate_plan(&[("bundle", bundle)], &["explain", "--bundle", "bundle"]);
+    let explained = run_plan_command(&[("bundle", bundle)], &["explain", "--bundle", "bundle"]);
     assert_eq!(explained.status.code(), Some(0), "{explained:?}");
     let output = String::from_utf8_lossy(&explained.stdout).into_owned();
     for words in [
@@ -465,7 +465,7 @@ fn every_plan_is_replayed_and_explained_from_its_bundle_in_an_empty_directory() 
         assert!(output.contains(words), "{words:?} is not in\n{output}");
     }
     let damaged = [&bundle[..bundle.len() - 1], &[7, 7]].concat();
-    let refused = quorate_plan(&[("bundle", &damaged)], &["explain", "--bundle", "bundle"]);
+    let refused = run_plan_command(&[("bundle", &damaged)], &["explain", "--bundle", "bundle"]);
     assert_eq!(refused.status.code(), Some(4), "{refused:?}");
     assert!(
         String::from_utf8_lossy(&refused.stderr).contains("bundle: not a valid evidence bundle"),
@@ -474,7 +474,7 @@ fn every_plan_is_replayed_and_explained_from_its_bundle_in_an_empty_directory() 
 }
 
 #[test]
-fn the_order_and_batching_of_arrivals_change_no_plan_byte() {
+fn plans_are_byte_identical_for_any_order_and_batching_of_inputs() {
     let (telemetry, genesis) = (decode_telemetry(&incident_recording()), genesis());
     let as_recorded = decide(&telemetry, &genesis, DeliveryOrder::AsRecorded);
     assert_eq!(as_recorded.plans.len(), 1);

@@ -29,7 +29,7 @@ use sqlx::{Connection as _, PgConnection};
 /// A backlog that exceeds the example policy's threshold of 20.
 const BACKLOG: i64 = 30;
 
-fn flags(words: &[&str]) -> Vec<String> {
+fn to_owned_arguments(words: &[&str]) -> Vec<String> {
     words.iter().map(|word| (*word).to_owned()).collect()
 }
 
@@ -63,7 +63,7 @@ fn assert_full_control_cycle(replicas: usize) {
 /// requires it to close windows.
 #[test]
 fn thirteen_replicas_start_and_agree() {
-    let more = flags(&["--no-agents"]);
+    let more = to_owned_arguments(&["--no-agents"]);
     // One engine posts to each replica in turn, which on a busy machine takes longer than a short window.
     let speed = Some("4");
     let mut cluster =
@@ -102,7 +102,7 @@ impl KillDelayRng {
 }
 
 /// Returns the PID of the directory's private Postgres, read from `postmaster.pid`.
-fn postmaster(directory: &Path) -> Option<u32> {
+fn postmaster_pid(directory: &Path) -> Option<u32> {
     let text = fs::read_to_string(directory.join("postgres/cluster/postmaster.pid")).ok()?;
     text.lines().next()?.trim().parse().ok()
 }
@@ -129,7 +129,7 @@ fn kill(directory: &Path, dev: &mut std::process::Child, victim: Victim) {
         Victim::Starting | Victim::Dev => None,
         Victim::Replica => named("r1"),
         Victim::Agent => named(AGENT),
-        Victim::Postgres => postmaster(directory),
+        Victim::Postgres => postmaster_pid(directory),
     };
     if let Some(pid) = pid {
         processes::signal(pid, Signal::KILL);
@@ -150,7 +150,7 @@ fn a_cluster_keeps_its_identity_across_ten_random_kills() {
     use Victim::{Agent, Dev, Postgres, Replica, Starting};
     let (turn, directory) = (acquire_cluster_permit(), temp_directory());
     let mut draw = KillDelayRng(7);
-    let mut arguments = flags(&["--speed", "20", "--replicas", "4"]);
+    let mut arguments = to_owned_arguments(&["--speed", "20", "--replicas", "4"]);
     arguments.extend(port_flags(4));
     let mut first_root = None;
     let victims = [Starting, Starting, Starting, Starting, Dev, Replica, Starting, Postgres, Agent, Dev];
@@ -217,7 +217,7 @@ fn leftover_files_do_not_block_a_later_start() {
     fs::set_permissions(directory.path().join("postgres"), Permissions::from_mode(0o711))
         .expect("the test has write access");
 
-    let mut arguments = flags(&["--replicas", "1", "--no-agents"]);
+    let mut arguments = to_owned_arguments(&["--replicas", "1", "--no-agents"]);
     arguments.extend(port_flags(1));
     let mut cluster = DevTestCluster::start_in(turn, directory, 1, &arguments);
     let root =
@@ -235,7 +235,7 @@ fn leftover_files_do_not_block_a_later_start() {
             .expect("the test has write access");
         fs::write(&path, format!("{}\n", std::process::id())).expect("the test has write access");
     }
-    cluster.resume_with(&flags(&["--no-agents"]));
+    cluster.resume_with(&to_owned_arguments(&["--no-agents"]));
 
     // One SIGINT starts a graceful shutdown, which waits for the slowest child. A second one exits
     // immediately.
@@ -274,7 +274,8 @@ type FileEdit<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 #[test]
 fn a_modified_data_directory_is_rejected_with_a_suggested_fix() {
-    let options = Options { replicas: Some(1), more: flags(&["--no-agents"]), ..Options::default() };
+    let options =
+        Options { replicas: Some(1), more: to_owned_arguments(&["--no-agents"]), ..Options::default() };
     let mut cluster = DevTestCluster::start(&options);
     cluster.shut_down();
     let other_key = format!("{}\n", "09".repeat(32));
@@ -330,7 +331,7 @@ fn a_modified_data_directory_is_rejected_with_a_suggested_fix() {
         (["--speed", "3"], "created with --speed 20, not 3; omit the flag"),
         (["--policy", "my.toml"], "created with --policy the default policies, not "),
     ] {
-        let (code, reported) = run_failing_dev(cluster.directory(), &flags(&more));
+        let (code, reported) = run_failing_dev(cluster.directory(), &to_owned_arguments(&more));
         assert_eq!((code, reported.contains(words)), (Some(2), true), "{reported}");
     }
     assert_eq!(
@@ -354,7 +355,7 @@ fn external_databases_are_created_reused_and_never_shared() {
         sqlx::raw_sql("CREATE ROLE poor LOGIN").execute(&mut admin).await.expect("it is allowed");
     });
     let template = format!("{}&password=sesame", admin.replace("/postgres?", "/quorate_{replica}?"));
-    let more = flags(&["--no-agents", "--database-url", &template]);
+    let more = to_owned_arguments(&["--no-agents", "--database-url", &template]);
     let mut cluster = DevTestCluster::start(&Options { replicas: Some(2), more, ..Options::default() });
     let rows = || {
         runtime.block_on(async {
@@ -421,10 +422,12 @@ fn assert_unusable_database_urls_are_rejected(template: &str) {
     ];
     let ports = port_flags(2);
     for (url, expected, words) in rows {
-        let mut arguments = flags(&["--replicas", "2"]);
+        let mut arguments = to_owned_arguments(&["--replicas", "2"]);
         arguments.extend(ports.clone());
-        let (code, reported) =
-            run_failing_dev(other.path(), &[arguments, flags(&["--database-url", url])].concat());
+        let (code, reported) = run_failing_dev(
+            other.path(),
+            &[arguments, to_owned_arguments(&["--database-url", url])].concat(),
+        );
         assert_eq!(code, Some(expected), "{reported}");
         assert!(reported.contains(words) && !reported.contains("sesame"), "{words:?} is not in {reported}");
     }

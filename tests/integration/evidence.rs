@@ -21,7 +21,7 @@ use sqlx::{Connection as _, PgConnection};
 
 #[test]
 fn every_replica_records_evidence_of_a_double_vote_and_it_verifies_offline() {
-    let mut adversary = Command::new(adversaries::program());
+    let mut adversary = Command::new(adversaries::build_byzantine_binary());
     let mut cluster = DevTestCluster::start(&Options { no_agents: true, ..Options::default() });
     let engine = cluster.start_engine();
     cluster.wait_for_event("r0", "window_final", |reported| reported["reports"] == REPLICAS);

@@ -36,7 +36,7 @@ fn wait_for_telemetry(cluster: &DevTestCluster) {
     });
 }
 
-fn signers(reported: &Value) -> Vec<&str> {
+fn signer_names(reported: &Value) -> Vec<&str> {
     reported["signers"].as_array().expect("the signers are listed").iter().filter_map(Value::as_str).collect()
 }
 
@@ -50,7 +50,7 @@ fn a_replica_killed_in_the_middle_of_an_incident_stops_nothing_and_catches_up() 
     engine.set_backlog(BACKLOG);
 
     let logged = cluster.wait_for_event("r0", "plan_logged", |_| true);
-    assert_eq!(signers(&logged), ["r0", "r1", "r2"], "the dead replica signed nothing");
+    assert_eq!(signer_names(&logged), ["r0", "r1", "r2"], "the dead replica signed nothing");
     cluster.wait_for_event(AGENT, "applied", |applied| applied["seq"] == logged["cycle"]);
     cluster.wait_for_event("r0", "receipt_logged", |receipt| {
         receipt["seq"] == logged["cycle"] && receipt["outcome"]["kind"] == "applied"
@@ -172,7 +172,7 @@ fn killing_all_replicas_at_once_causes_no_equivocation_and_changes_no_plan() {
 
 #[test]
 fn a_forging_replica_affects_neither_observations_nor_plans_and_is_identified() {
-    let mut forger = Command::new(adversaries::program());
+    let mut forger = Command::new(adversaries::build_byzantine_binary());
     let mut cluster = DevTestCluster::start(&Options::default());
     let engine = cluster.start_engine();
     wait_for_telemetry(&cluster);
@@ -191,7 +191,7 @@ fn a_forging_replica_affects_neither_observations_nor_plans_and_is_identified() 
 
     engine.set_backlog(BACKLOG);
     let logged = cluster.wait_for_event("r0", "plan_logged", |_| true);
-    assert_eq!(signers(&logged), ["r0", "r1", "r2"], "the forger is not among the signers");
+    assert_eq!(signer_names(&logged), ["r0", "r1", "r2"], "the forger is not among the signers");
     let of_logged = |reported: &Value| reported["cycle"] == logged["cycle"];
     let derived = cluster.wait_for_event("r0", "plan_derived", of_logged);
     let applied = cluster.wait_for_event(AGENT, "applied", |applied| applied["seq"] == logged["cycle"]);
@@ -210,7 +210,7 @@ fn a_forging_replica_affects_neither_observations_nor_plans_and_is_identified() 
 }
 
 #[test]
-fn a_cycle_is_one_trace_over_a_quorum_of_replicas_and_the_agent() {
+fn a_control_cycle_produces_one_trace_that_spans_a_quorum_of_replicas_and_the_agent() {
     let collector = MockTraceCollector::start();
     let options = Options { otlp_traces: Some(collector.url()), ..Options::default() };
     let mut cluster = DevTestCluster::start(&options);
@@ -234,7 +234,7 @@ fn a_cycle_is_one_trace_over_a_quorum_of_replicas_and_the_agent() {
     drop(engine);
     processes::signal(cluster.dev_pid(), Signal::INT);
     assert_eq!(cluster.wait_for_exit().code(), Some(0));
-    assert_eq!((collector.orphans(), collector.malformed_body_count()), (vec![], 0));
+    assert_eq!((collector.orphan_spans(), collector.malformed_body_count()), (vec![], 0));
 }
 
 #[test]

@@ -160,7 +160,7 @@ fn post_failed_runs(cluster: &ManualCluster, dags: &[&String]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_short_policy_file_serves_a_fleet_from_creation_into_the_next_epoch() {
+async fn a_short_policy_file_manages_many_dags_from_cluster_creation_into_the_next_epoch() {
     let count: usize = std::env::var("QUORATE_FLEET").map_or(300, |count| count.parse().expect("a number"));
     let (directory, half) = (temp_directory(), count / 2);
     let home = directory.path();

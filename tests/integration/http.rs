@@ -86,7 +86,7 @@ impl HttpTestServer {
         read_to_close(&mut stream).await
     }
 
-    async fn wait_for_count(&self, cut: TerminationReason, at_least: u64) {
+    async fn wait_for_terminations(&self, cut: TerminationReason, at_least: u64) {
         let counted = async {
             while self.counters.terminations(cut) < at_least {
                 sleep(SLOW_CLIENT_PAUSE).await;
@@ -190,7 +190,7 @@ async fn oversized_and_malformed_requests_get_the_right_status() {
         let expected = if status == 0 { String::new() } else { format!("HTTP/1.1 {status} ") };
         assert!(line.starts_with(&expected) && line.is_empty() == (status == 0), "{what}: {line:?}");
         if let (Some(cut), Some(before)) = (cut, before) {
-            running.wait_for_count(cut, before + 1).await;
+            running.wait_for_terminations(cut, before + 1).await;
         }
     }
     running.stop().await;
@@ -300,7 +300,7 @@ async fn slow_clients_are_disconnected_by_the_timeout_that_they_exceed() {
         let mut stream = running.connect().await;
         let answer = timeout(TIMEOUT, run_slow_client(&mut stream, slow)).await;
         let answer = answer.unwrap_or_else(|_| panic!("row {row}: the connection was never closed"));
-        running.wait_for_count(cut, 1).await;
+        running.wait_for_terminations(cut, 1).await;
         let found = answer.split(' ').nth(1).unwrap_or_default();
         assert_eq!(found, status, "row {row}: {}", answer.chars().take(100).collect::<String>());
         running.stop().await;
@@ -484,9 +484,9 @@ async fn a_client_trusts_only_its_ca_and_the_requested_host_name() {
         let refused = https_get(&running, ca, "127.0.0.1").await;
         assert!(matches!(refused, Err(HttpError::Untrusted { .. })), "{refused:?}");
     }
-    running.wait_for_count(TerminationReason::HandshakeFailed, 2).await;
+    running.wait_for_terminations(TerminationReason::HandshakeFailed, 2).await;
     assert_eq!(running.exchange(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await.find("200"), None);
-    running.wait_for_count(TerminationReason::HandshakeFailed, 3).await;
+    running.wait_for_terminations(TerminationReason::HandshakeFailed, 3).await;
     running.stop().await;
     let impatient = HttpTestServer::start(
         ServerLimits { handshake: SHORT_TIMEOUT, ..ServerLimits::default() },
@@ -494,7 +494,7 @@ async fn a_client_trusts_only_its_ca_and_the_requested_host_name() {
     )
     .await;
     assert_eq!(impatient.exchange(b"").await, "");
-    impatient.wait_for_count(TerminationReason::HandshakeTimeout, 1).await;
+    impatient.wait_for_terminations(TerminationReason::HandshakeTimeout, 1).await;
     impatient.stop().await;
 }
 
@@ -601,7 +601,7 @@ fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
 }
 
 #[test]
-fn a_token_is_shown_once_and_kept_as_a_hash() {
+fn a_token_is_printed_once_and_stored_only_as_a_hash() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = |name: &str| directory.path().join(name).display().to_string();
     let (tokens, out) = (path("tokens.json"), path("agent.token"));

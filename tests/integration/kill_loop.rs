@@ -60,7 +60,7 @@ impl SeededRng {
     }
 
     /// Picks the replicas to kill: usually one, sometimes two, and occasionally all three.
-    fn victims(&mut self) -> Vec<usize> {
+    fn pick_victims(&mut self) -> Vec<usize> {
         let first = usize::try_from(self.pick(3)).expect("the value is within the limit");
         let count = match self.pick(10) {
             0 => 3,
@@ -72,7 +72,7 @@ impl SeededRng {
 }
 
 /// Returns options with short cooldowns, so that plans can follow each other within seconds.
-fn short_cooldowns() -> Options {
+fn short_cooldown_options() -> Options {
     let policy = vec![
         (r#"cooldown = "5m""#, r#"cooldown = "20s""#),
         (r#"cooldown = "2m""#, r#"cooldown = "20s""#),
@@ -85,7 +85,7 @@ fn short_cooldowns() -> Options {
 /// Returns the file with the recorded frames.
 fn start_listener(cluster: &mut DevTestCluster) -> PathBuf {
     let wire = cluster.directory().join("wire.bin");
-    let mut listener = Command::new(adversaries::program());
+    let mut listener = Command::new(adversaries::build_byzantine_binary());
     cluster.kill(&[LISTENER]);
     listener.arg("listener").arg("--wire").arg(&wire).arg("--config").arg(cluster.replica_file(LISTENER));
     cluster.replace_replica(LISTENER, listener);
@@ -171,7 +171,7 @@ fn switch_protocol(cluster: &DevTestCluster, protocol: Protocol) {
 #[expect(clippy::print_stdout, reason = "the test prints measurements")]
 fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
     let kills = std::env::var("QUORATE_KILLS").ok().and_then(|kills| kills.parse().ok()).unwrap_or(KILLS);
-    let mut cluster = DevTestCluster::start(&short_cooldowns());
+    let mut cluster = DevTestCluster::start(&short_cooldown_options());
     let engine = cluster.start_engine();
     switch_protocol(&cluster, protocol);
     let wire = start_listener(&mut cluster);
@@ -190,7 +190,7 @@ fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
         engine.set_backlog(if rounds % 4 < 2 { BACKLOG } else { 0 });
         // This sleep randomizes the moment of the kill.
         std::thread::sleep(Duration::from_millis(choices.pick(300)));
-        let victims = choices.victims();
+        let victims = choices.pick_victims();
         let before = KILLED_REPLICAS.iter().filter_map(|index| height(&cluster, *index)).max().unwrap_or(0);
         cluster.kill(&victims);
         killed += victims.len();
@@ -200,7 +200,7 @@ fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
         wait_for_commit_above(&cluster, victims[0], before);
         slowest = slowest.max(watch.elapsed());
     }
-    let acknowledged = client.end();
+    let acknowledged = client.stop_and_join();
     let newest = acknowledged
         .iter()
         .map(|acknowledged| acknowledged.height)
@@ -280,7 +280,7 @@ fn a_replica_whose_disk_fails_exits_with_the_cause_and_restarts_without_equivoca
         return;
     }
     let victim = KILLED_REPLICAS[1];
-    let mut cluster = DevTestCluster::start(&short_cooldowns());
+    let mut cluster = DevTestCluster::start(&short_cooldown_options());
     let engine = cluster.start_engine();
     engine.set_backlog(BACKLOG);
     let wire = start_listener(&mut cluster);
@@ -339,7 +339,7 @@ fn failing_disk_command(cluster: &DevTestCluster, index: usize, fault: &DiskFaul
 #[test]
 fn a_replica_frozen_for_several_views_does_not_block_the_others_and_catches_up() {
     let still = KILLED_REPLICAS[1];
-    let mut cluster = DevTestCluster::start(&short_cooldowns());
+    let mut cluster = DevTestCluster::start(&short_cooldown_options());
     let engine = cluster.start_engine();
     engine.set_backlog(BACKLOG);
     let wire = start_listener(&mut cluster);
@@ -363,7 +363,7 @@ fn a_replica_frozen_for_several_views_does_not_block_the_others_and_catches_up()
     wait_for_commit_above(&cluster, still, newest);
     let signed = cluster.status(still).expect("the process is running").height.number();
     wait_for_commit_above(&cluster, still, signed);
-    assert!(!client.end().is_empty(), "the others acknowledged meanwhile");
+    assert!(!client.stop_and_join().is_empty(), "the others acknowledged meanwhile");
     drop(engine);
     let (statements, stored) = assert_no_equivocation(&mut cluster, &wire);
     let common = stored.iter().map(|one| one.height).min().expect("there are three databases");

@@ -29,7 +29,7 @@ use serde_json::Value;
 const BACKLOG: i64 = 30;
 
 /// Returns options with short cooldowns, so that plans can follow each other within seconds.
-fn short_cooldowns() -> Options {
+fn short_cooldown_options() -> Options {
     let policy = vec![
         (r#"cooldown = "5m""#, r#"cooldown = "20s""#),
         (r#"cooldown = "2m""#, r#"cooldown = "20s""#),
@@ -59,7 +59,7 @@ fn assert_refused(status: &Output, words: &str) {
 
 /// Returns a replica's view of the target: its mode, the sequence number of its newest plan, and the
 /// operators who stopped it.
-fn target(cluster: &DevTestCluster, index: usize) -> Option<(Mode, u64, Vec<String>)> {
+fn target_summary(cluster: &DevTestCluster, index: usize) -> Option<(Mode, u64, Vec<String>)> {
     let line = target_status(cluster.status(index)?);
     let stops = line.stopped_by.into_iter().map(|stop| stop.operator).collect();
     Some((line.mode, line.seq.number(), stops))
@@ -117,12 +117,12 @@ impl Drop for ManualAgent {
 }
 
 #[test]
-fn a_stop_reaches_an_agent_that_has_not_yet_applied_and_a_resume_lets_only_the_next_plan_through() {
+fn a_stop_blocks_a_plan_that_is_not_yet_applied_and_after_a_resume_only_a_new_plan_applies() {
     // The test starts the target's agent itself, so that the plan is logged before any agent can apply it.
     let key = SecretKey::from_seed(&[77; 32]);
     let agent_line =
         format!("plans_per_hour = 600\nagent = \"{}\"", Digest::from_bytes(key.public().to_bytes()));
-    let mut options = short_cooldowns();
+    let mut options = short_cooldown_options();
     options.policy[2].1 = agent_line.leak();
     let mut cluster = DevTestCluster::start(&options);
     let engine = cluster.start_engine();
@@ -136,7 +136,7 @@ fn a_stop_reaches_an_agent_that_has_not_yet_applied_and_a_resume_lets_only_the_n
     assert_eq!((&line["target"], &line["mode"]), (&TARGET.into(), &"hold".into()));
     assert!(line["head"].as_u64() > Some(0) && line["signers"].as_u64() >= Some(3), "{line}");
     wait_on_all_replicas(&cluster, "the stop", |status| target_status(status).mode == Mode::Hold);
-    let (mode, held, stops) = target(&cluster, 0).expect("the request gets a response");
+    let (mode, held, stops) = target_summary(&cluster, 0).expect("the request gets a response");
     assert_eq!((mode, stops), (Mode::Hold, vec!["operator-1".to_owned()]));
     assert!(held > 0);
     let key_file = cluster.directory().join("own-agent.key");
@@ -151,14 +151,18 @@ fn a_stop_reaches_an_agent_that_has_not_yet_applied_and_a_resume_lets_only_the_n
     cluster.kill(&[3]);
     cluster.restart(3);
     cluster.eventually("the restarted replica to show the stop", || {
-        let (mode, seq, stops) = target(&cluster, 3)?;
+        let (mode, seq, stops) = target_summary(&cluster, 3)?;
         (mode == Mode::Hold && seq == held && stops == ["operator-1"]).then_some(())
     });
     let closed = cluster.events("r0", "window_final").len();
     cluster.eventually("more windows with the symptom", || {
         (cluster.events("r0", "window_final").len() > closed + 4).then_some(())
     });
-    assert_eq!(target(&cluster, 0).expect("the request gets a response").1, held, "nothing was logged");
+    assert_eq!(
+        target_summary(&cluster, 0).expect("the request gets a response").1,
+        held,
+        "nothing was logged"
+    );
 
     // Only an operator of the target's owner may resume it. The earlier plan stays on hold.
     assert_refused(&run_as_operator(&cluster, 2, &["resume", "--target", TARGET]), "belongs to owner-0");
@@ -171,12 +175,12 @@ fn a_stop_reaches_an_agent_that_has_not_yet_applied_and_a_resume_lets_only_the_n
         applied["seq"].as_u64() > Some(held),
         "the plan from before the stop is never applied: {applied}"
     );
-    assert_eq!(target(&cluster, 0).map(|(mode, ..)| mode), Some(Mode::Act));
+    assert_eq!(target_summary(&cluster, 0).map(|(mode, ..)| mode), Some(Mode::Act));
 }
 
 /// Returns options under which each plan needs approval from operators of two owners.
 fn two_approvals_options() -> Options {
-    let mut options = short_cooldowns();
+    let mut options = short_cooldown_options();
     options.policy.push((
         r#"risk = "low""#,
         "risk = \"low\"\napprovals = { needed = 2, within = \"10m\", owner = true }",
@@ -292,7 +296,7 @@ fn a_replayed_resume_lifts_no_later_stop() {
         let outcome: Value = serde_json::from_slice(&answer).ok()?;
         (outcome["status"] == "committed").then_some(())
     });
-    assert_eq!(target(&cluster, 2).expect("the request gets a response").2, [""; 0]);
+    assert_eq!(target_summary(&cluster, 2).expect("the request gets a response").2, [""; 0]);
 
     success_json(&run_as_operator(&cluster, 0, &["stop", "--target", TARGET]));
     wait_on_all_replicas(&cluster, "the later stop", |status| target_status(status).mode == Mode::Hold);
@@ -313,7 +317,7 @@ fn a_replayed_resume_lifts_no_later_stop() {
     let (status, answer) = replayed.expect("the request gets a response");
     assert_eq!(status, 409);
     assert!(String::from_utf8_lossy(&answer).contains("is not above"), "the error explains what to do");
-    assert_eq!(target(&cluster, 1).expect("the request gets a response").2, ["operator-0"]);
+    assert_eq!(target_summary(&cluster, 1).expect("the request gets a response").2, ["operator-0"]);
     assert_refused(&run_as_operator(&cluster, 0, &["stop", "--all", "--counter", "5"]), "--counter");
     // A request signed on a machine whose clock is a year ahead does not lock the operator out.
     let ahead = (quorate_runtime::clock::wall_clock().as_millis() + 31_536_000_000).to_string();
@@ -370,7 +374,7 @@ const LOWER_THRESHOLD: (&str, &str) = ("above = \"20\"", "above = \"8\"");
 
 #[test]
 fn policies_change_when_operators_of_enough_owners_have_signed_and_plans_follow_from_them() {
-    let mut cluster = DevTestCluster::start(&short_cooldowns());
+    let mut cluster = DevTestCluster::start(&short_cooldown_options());
     let engine = cluster.start_engine();
     engine.set_backlog(10);
     cluster.wait_for_event("r0", "window_final", |reported| {
@@ -447,8 +451,8 @@ fn policies_change_when_operators_of_enough_owners_have_signed_and_plans_follow_
 }
 
 #[test]
-fn an_owner_can_narrow_its_target_alone_but_a_new_target_needs_its_owner_and_enough_others() {
-    let mut cluster = DevTestCluster::start(&short_cooldowns());
+fn an_owner_can_restrict_its_target_alone_but_adding_a_target_also_needs_other_owners() {
+    let mut cluster = DevTestCluster::start(&short_cooldown_options());
     let in_force = || {
         let mut command = quorate();
         command.args([

@@ -72,7 +72,7 @@ fn sdk_requests() -> Vec<RecordedRequest> {
     read_recording("otlp-sdk.otlp.gz")
 }
 
-fn request_note<'a>(request: &'a RecordedRequest, name: &str) -> &'a str {
+fn request_annotation<'a>(request: &'a RecordedRequest, name: &str) -> &'a str {
     request.notes.get(name).and_then(serde_json::Value::as_str).unwrap_or_default()
 }
 
@@ -189,7 +189,7 @@ async fn every_recorded_request_gets_the_expected_response_and_all_its_points_ar
         DEVIATIONS.iter().map(|(case, status, rejected)| (*case, (*status, *rejected))).collect();
     let (mut requests, mut cases) = (0, std::collections::BTreeSet::new());
     for request in &sdk_requests() {
-        let case = request_note(request, "case");
+        let case = request_annotation(request, "case");
         let what = format!("request {} of {case}", request.n);
         let suggested =
             request.notes.get("suggested_status").and_then(serde_json::Value::as_u64).unwrap_or(200);
@@ -210,7 +210,7 @@ async fn every_recorded_request_gets_the_expected_response_and_all_its_points_ar
         if status == 200 {
             assert_eq!(answer.rejected_points(form == Some("application/json")), refused, "{what}");
             let expected = (points - refused, rejected.iter().copied().collect());
-            assert_eq!(endpoint.point_counts(), expected, "{what}: {}", request_note(request, "why"));
+            assert_eq!(endpoint.point_counts(), expected, "{what}: {}", request_annotation(request, "why"));
         } else {
             assert!(!answer.body.is_empty(), "{what} has an empty response body");
             assert_eq!(endpoint.point_counts(), (0, BTreeMap::new()), "{what}");
@@ -303,7 +303,7 @@ async fn series_totals_match_the_client_counts_even_if_every_request_is_resent()
     let requests = sdk_requests();
     let mut cases: BTreeMap<&str, Vec<&RecordedRequest>> = BTreeMap::new();
     for request in &requests {
-        cases.entry(request_note(request, "case")).or_default().push(request);
+        cases.entry(request_annotation(request, "case")).or_default().push(request);
     }
     let mut looked_at = 0;
     for (case, requests) in cases {
@@ -344,11 +344,11 @@ fn find_series<'a>(
 /// `just exporters` gives each client the same workload: four slots, and two jobs of 1.5 s before each of
 /// three exports.
 #[tokio::test]
-async fn exporters_of_any_version_lose_nothing_with_their_own_defaults() {
+async fn no_points_are_lost_from_any_recorded_exporter_with_its_default_settings() {
     let requests = read_recording("exporters.otlp.gz");
     let mut clients: BTreeMap<&str, Vec<&RecordedRequest>> = BTreeMap::new();
     for request in &requests {
-        clients.entry(request_note(request, "client")).or_default().push(request);
+        clients.entry(request_annotation(request, "client")).or_default().push(request);
     }
     for (client, requests) in &clients {
         let endpoint = MonitoredEndpoint::open().await;

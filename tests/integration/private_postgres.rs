@@ -105,7 +105,7 @@ async fn a_dropped_server_exits_and_a_temporary_one_removes_its_directory() {
 }
 
 #[tokio::test]
-async fn a_directory_serves_one_server_at_a_time() {
+async fn only_one_server_at_a_time_can_use_a_data_directory() {
     let directory = world_readable_dir();
     let server = PrivatePostgres::start(directory.path()).await.expect("it starts");
     let refused = PrivatePostgres::start(directory.path()).await.expect_err("it is in use");
@@ -114,7 +114,7 @@ async fn a_directory_serves_one_server_at_a_time() {
 }
 
 #[tokio::test]
-async fn a_data_directory_with_a_long_path_has_its_socket_elsewhere() {
+async fn the_socket_is_placed_outside_a_data_directory_whose_path_is_too_long() {
     let directory = world_readable_dir();
     let data_dir = directory.path().join("deep".repeat(25)).join("deeper".repeat(25));
     let server = PrivatePostgres::start(&data_dir).await.expect("it starts");
@@ -126,7 +126,7 @@ async fn a_data_directory_with_a_long_path_has_its_socket_elsewhere() {
 }
 
 #[tokio::test]
-async fn names_that_would_need_quoting_are_refused() {
+async fn database_names_that_would_need_quoting_are_refused() {
     let server = PrivatePostgres::temporary().await.expect("it starts");
     for name in ["", "1st", "a b", "a\"b", "A", &"a".repeat(64)] {
         assert!(server.ensure_database(name).await.is_err(), "{name:?}");

@@ -63,7 +63,7 @@ struct RelayUnderTest {
     address: SocketAddr,
 }
 
-fn command(queue: &Path, address: SocketAddr, replicas: &[(&str, SocketAddr)]) -> Command {
+fn relay_command(queue: &Path, address: SocketAddr, replicas: &[(&str, SocketAddr)]) -> Command {
     let mut command = quorate();
     command.args(["relay", "--listen", &address.to_string(), "--queue"]).arg(queue);
     for (name, replica) in replicas {
@@ -76,7 +76,7 @@ fn command(queue: &Path, address: SocketAddr, replicas: &[(&str, SocketAddr)]) -
 impl RelayUnderTest {
     /// Starts the relay with its output in files next to the queue, and waits until it responds.
     fn start(queue: &Path, address: SocketAddr, replicas: &[(&str, SocketAddr)]) -> Self {
-        let mut command = command(queue, address, replicas);
+        let mut command = relay_command(queue, address, replicas);
         let log = |kind| {
             let file = File::options().create(true).append(true).open(queue.with_extension(kind));
             file.expect("the test directory is writable")
@@ -87,12 +87,12 @@ impl RelayUnderTest {
         relay
     }
 
-    fn signal(&mut self, signal: Signal) -> std::process::ExitStatus {
+    fn signal_and_wait(&mut self, signal: Signal) -> std::process::ExitStatus {
         processes::signal(self.child.id(), signal);
         self.child.wait().expect("it is a child")
     }
 
-    fn replicas(&self) -> Option<Vec<Value>> {
+    fn replica_statuses(&self) -> Option<Vec<Value>> {
         let status: Value = serde_json::from_slice(&http::get(self.address, "/v1/status")?).ok()?;
         status["replicas"].as_array().cloned()
     }
@@ -133,14 +133,14 @@ fn post_until_killed(
             });
         }
         let enough = poll(|| (count.load(Relaxed) >= bodies).then_some(()));
-        relay.signal(Signal::KILL);
+        relay.signal_and_wait(Signal::KILL);
         killed.store(true, Relaxed);
         enough.expect("the relay acknowledges bodies");
     });
 }
 
 #[test]
-fn a_relay_that_is_killed_while_bodies_arrive_gives_every_replica_all_that_it_acknowledged() {
+fn a_relay_killed_under_load_still_delivers_every_acknowledged_request_to_every_replica() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let queue = directory.path().join("queue");
     let port = free_ports(3);
@@ -164,9 +164,9 @@ fn a_relay_that_is_killed_while_bodies_arrive_gives_every_replica_all_that_it_ac
         let all = poll(|| (missing() == 0).then_some(()));
         assert!(all.is_some(), "{name} lacks {} of {} bodies", missing(), acknowledged.len());
     }
-    let settled = poll(|| relay.replicas()?.iter().all(|it| it["lag"]["bodies"] == 0).then_some(()));
+    let settled = poll(|| relay.replica_statuses()?.iter().all(|it| it["lag"]["bodies"] == 0).then_some(()));
     settled.expect("the queue drains");
-    let lost = relay.replicas().expect("the request gets a response");
+    let lost = relay.replica_statuses().expect("the request gets a response");
     let dropped = lost.iter().map(|it| &it["dropped"]);
     for dropped in dropped {
         assert_eq!(dropped, &json!({"age": 0, "bytes": 0, "damage": 0}));
@@ -185,12 +185,12 @@ fn a_relay_locks_its_queue_directory_and_reports_queued_bodies_on_shutdown() {
     }
 
     let second =
-        command(&queue, localhost_address(port + 1), &replicas).output().expect("the program starts");
+        relay_command(&queue, localhost_address(port + 1), &replicas).output().expect("the program starts");
     assert_eq!(second.status.code(), Some(1));
     let reported = String::from_utf8_lossy(&second.stderr);
     assert!(reported.contains("is in use by another running relay: stop that relay"), "{reported}");
 
-    assert_eq!(relay.signal(Signal::INT).code(), Some(0));
+    assert_eq!(relay.signal_and_wait(Signal::INT).code(), Some(0));
     let reported = fs::read_to_string(queue.with_extension("out")).expect("it was written");
     assert!(
         reported.contains("2 requests are queued for r0 and will be sent at the next start"),
@@ -218,12 +218,12 @@ fn the_relay_notifies_its_supervisor_when_ready_and_when_stopping() {
     let port = free_ports(2);
     let address = localhost_address(port);
     let mut command =
-        command(&directory.path().join("queue"), address, &[("r0", localhost_address(port + 1))]);
+        relay_command(&directory.path().join("queue"), address, &[("r0", localhost_address(port + 1))]);
     let child = command.env("NOTIFY_SOCKET", &path).spawn().expect("the program starts");
     let mut relay = RelayUnderTest { child, address };
     assert_eq!(received(), "READY=1");
     http::get(address, "/livez").expect("it answers as soon as it is ready");
-    assert_eq!(relay.signal(Signal::TERM).code(), Some(0));
+    assert_eq!(relay.signal_and_wait(Signal::TERM).code(), Some(0));
     assert_eq!(received(), "STOPPING=1");
 }
 
@@ -239,7 +239,7 @@ fn decoded_point_count(replica: SocketAddr) -> Option<u64> {
 }
 
 #[test]
-fn real_replicas_get_what_a_killed_relay_acknowledged_while_one_of_them_was_down() {
+fn acknowledged_requests_reach_all_real_replicas_despite_a_relay_kill_and_a_replica_outage() {
     let mut cluster = DevTestCluster::start(&Options::default());
     let ready = fs::read(cluster.directory().join("ready.json")).expect("the cluster is ready");
     let ready: Value = serde_json::from_slice(&ready).expect("it is JSON");
@@ -267,12 +267,12 @@ fn real_replicas_get_what_a_killed_relay_acknowledged_while_one_of_them_was_down
         names.iter().enumerate().map(|(index, name)| (name.as_str(), cluster.http_address(index))).collect();
     let relay = RelayUnderTest::start(&cluster.directory().join("relay"), address, &replicas);
     post(5);
-    let waits = poll(|| (relay.replicas()?[3]["lag"]["bodies"].as_u64()? >= 25).then_some(()));
+    let waits = poll(|| (relay.replica_statuses()?[3]["lag"]["bodies"].as_u64()? >= 25).then_some(()));
     waits.expect("all bodies wait for the replica that is down");
     cluster.restart(3);
-    let all = poll(|| relay.replicas()?.iter().all(|it| it["lag"]["bodies"] == 0).then_some(()));
+    let all = poll(|| relay.replica_statuses()?.iter().all(|it| it["lag"]["bodies"] == 0).then_some(()));
     all.expect("every replica gets every body");
-    let taken = relay.replicas().expect("the request gets a response");
+    let taken = relay.replica_statuses().expect("the request gets a response");
     assert!(taken[3]["sent"].as_u64() >= Some(25), "{taken:?}");
     for index in 0..REPLICAS {
         assert!(
@@ -284,7 +284,7 @@ fn real_replicas_get_what_a_killed_relay_acknowledged_while_one_of_them_was_down
 }
 
 #[test]
-fn a_race_hazard_leads_to_a_plan_even_if_all_replicas_restart_between_its_runs() {
+fn a_race_hazard_leads_to_a_plan_even_if_all_replicas_restart_between_the_racing_task_runs() {
     let policy = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/policies/races.toml");
     let more = vec!["--policy".to_owned(), policy.display().to_string()];
     let mut cluster =

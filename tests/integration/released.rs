@@ -50,7 +50,7 @@ fn a_genesis_without_a_rules_version_has_rules_1_and_still_matches_its_signed_ro
 }
 
 #[test]
-fn a_released_plan_verifies_and_is_computed_again_from_its_evidence() {
+fn a_plan_from_an_earlier_release_verifies_and_is_recomputed_from_its_evidence() {
     let root = root();
     let plan = Certified::<Plan>::verify(&read("plan.json"), root.committee()).expect("a quorum signed it");
     Certified::<Head>::verify(&read("head.json"), root.committee()).expect("a quorum signed it");
@@ -69,7 +69,7 @@ const CERTIFIED_STATE_ROOTS: [(u64, &str); 2] = [
 ];
 
 #[test]
-fn a_released_journal_opens_and_folds_to_the_states_that_its_quorum_certified() {
+fn a_journal_from_an_earlier_release_replays_to_the_states_that_its_quorum_certified() {
     let (root, genesis) = (root(), genesis());
     let key: Digest = String::from_utf8_lossy(&read("replica.key")).trim().parse().expect("64 digits");
     let key = SecretKey::from_seed(key.as_bytes());
@@ -111,7 +111,7 @@ fn a_released_journal_opens_and_folds_to_the_states_that_its_quorum_certified() 
 type ReceivedFrames = Vec<(u64, u16, Vec<u8>)>;
 
 #[test]
-fn a_replica_reads_the_frames_of_released_ones_and_follows_them() {
+fn a_replica_decodes_frames_from_an_earlier_release_and_commits_the_same_blocks() {
     let (received, committed): (ReceivedFrames, Vec<Digest>) =
         borsh::from_slice(&read_gzip("frames.borsh.gz")).expect("it was recorded");
     let key = |index: u8| SecretKey::from_seed(&[index + 1; 32]);

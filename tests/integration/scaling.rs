@@ -100,7 +100,7 @@ fn the_shipped_policy_serves_better_for_less_than_target_tracking_on_real_traces
 }
 
 #[test]
-fn four_replicas_scale_as_one_does() {
+fn scaling_with_four_replicas_costs_about_the_same_as_with_one() {
     let mut world = scenario_with_jobs(parse_arrivals(BURSTS));
     world.jobs = world.jobs.iter().copied().filter(|job| job.at_ms < SHORT_MS).collect();
     let (one, four) = (measure_shipped_policy(&world, 1), measure_shipped_policy(&world, 4));

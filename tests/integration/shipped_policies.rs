@@ -34,14 +34,14 @@ const WARM_UP_WINDOWS: usize = 2;
 /// How many windows at the end of a scenario must be free of findings.
 const CLEAR_WINDOWS: usize = 3;
 
-fn directory() -> PathBuf {
+fn policies_directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/policies")
 }
 
 #[test]
 fn every_shipped_policy_has_a_scenario() {
     let mut shipped = BTreeSet::new();
-    for entry in directory().read_dir().expect("the directory exists") {
+    for entry in policies_directory().read_dir().expect("the directory exists") {
         let path = entry.expect("the directory is readable").path();
         let name = path.file_name().expect("it is a file").to_string_lossy().into_owned();
         let policies = PolicyFile::read(&path).expect("the file is valid").outline().declared_policies();
@@ -63,15 +63,15 @@ fn every_shipped_policy_has_a_scenario() {
 fn shipped_policies_are_quiet_when_healthy_fire_in_the_incident_and_clear_afterwards() {
     let mut failures = Vec::new();
     for scenario in SCENARIOS {
-        let text = fs::read_to_string(directory().join(scenario.file)).expect("the file exists");
+        let text = fs::read_to_string(policies_directory().join(scenario.file)).expect("the file exists");
         let results = simulate(&(text + scenario.targets), scenario);
         let title = format!("{}, {}", scenario.file, scenario.incident);
         for (name, _) in scenario.expected {
             assert!(results.iter().any(|(policy, _)| policy.name == *name), "{title}: no policy {name}");
         }
         for (policy, history) in &results {
-            if let Err(problem) = check(scenario, policy, history) {
-                failures.push(format!("{title}: {}: {problem}\n{}", policy.name, describe(history)));
+            if let Err(problem) = check_expected_reaction(scenario, policy, history) {
+                failures.push(format!("{title}: {}: {problem}\n{}", policy.name, format_history(history)));
             }
         }
     }
@@ -82,7 +82,11 @@ fn require(holds: bool, problem: &str) -> Result<(), String> {
     if holds { Ok(()) } else { Err(problem.to_owned()) }
 }
 
-fn check(scenario: &PolicyScenario, policy: &Policy, history: &[PolicyObservation]) -> Result<(), String> {
+fn check_expected_reaction(
+    scenario: &PolicyScenario,
+    policy: &Policy,
+    history: &[PolicyObservation],
+) -> Result<(), String> {
     require(history.last().is_some_and(|last| !last.readings.is_empty()), "no window closed at the end")?;
     require(first_plan(history, ScenarioPhase::Healthy).is_none(), "it made a plan while healthy")?;
     match scenario.expectation(&policy.name) {
@@ -159,7 +163,7 @@ fn check_plan(history: &[PolicyObservation], phase: ScenarioPhase, goal: Goal) -
 }
 
 /// Formats one line for each window that differs from the one before it.
-fn describe(history: &[PolicyObservation]) -> String {
+fn format_history(history: &[PolicyObservation]) -> String {
     let format_reading = |reading: &IndicatorReading| {
         reading
             .value()

@@ -82,7 +82,7 @@ async fn rows_of(url: &str, table: &str) -> Vec<String> {
         .expect("the table is there")
 }
 
-async fn count(url: &str, table: &str) -> i64 {
+async fn count_rows(url: &str, table: &str) -> i64 {
     let mut connection = PgConnection::connect(url).await.expect("the server answers");
     sqlx::query_scalar(AssertSqlSafe(format!("SELECT count(*) FROM {table}")))
         .fetch_one(&mut connection)
@@ -90,7 +90,7 @@ async fn count(url: &str, table: &str) -> i64 {
         .expect("the table is there")
 }
 
-fn digest_at(height: u64) -> Digest {
+fn block_digest_at(height: u64) -> Digest {
     Digest::of(format!("block {height}").as_bytes())
 }
 
@@ -98,8 +98,8 @@ fn block(height: u64, changes: Vec<FoldChange>) -> AppliedBlock {
     let header = BlockHeader {
         height: Height::new(height),
         view: View::new(height + 3),
-        digest: digest_at(height),
-        parent: digest_at(height - 1),
+        digest: block_digest_at(height),
+        parent: block_digest_at(height - 1),
         proposer: ReplicaIndex::new(2),
         commands: changes.len() as u64,
     };
@@ -208,10 +208,10 @@ async fn a_block_is_stored_once_however_often_it_is_applied() {
         ApplyOutcome::AlreadyApplied
     );
     let agreed_ms = i64::try_from(MIDNIGHT.as_millis()).expect("the time fits in an i64");
-    assert_eq!(store.newest_applied_block().await, (2, digest_at(2).as_bytes().to_vec(), agreed_ms));
-    assert_eq!(count(&url, "block_headers").await, 2);
-    assert_eq!(count(&url, "merged_windows").await, 1);
-    assert_eq!(count(&url, "window_values").await, 5);
+    assert_eq!(store.newest_applied_block().await, (2, block_digest_at(2).as_bytes().to_vec(), agreed_ms));
+    assert_eq!(count_rows(&url, "block_headers").await, 2);
+    assert_eq!(count_rows(&url, "merged_windows").await, 1);
+    assert_eq!(count_rows(&url, "window_values").await, 5);
 }
 
 #[tokio::test]
@@ -273,12 +273,12 @@ async fn a_batch_is_rolled_back_if_one_block_is_refused() {
     for blocks in &refused {
         let refused = writer.apply_all(&blocks.iter().collect::<Vec<_>>(), SIGNED_VIEW).await;
         refused.expect_err("the second cannot follow the first");
-        assert_eq!((writer.applied().height, count(&url, "block_headers").await), (Height::ZERO, 0));
+        assert_eq!((writer.applied().height, count_rows(&url, "block_headers").await), (Height::ZERO, 0));
     }
 }
 
 #[tokio::test]
-async fn a_block_above_the_next_height_is_out_of_order() {
+async fn a_block_that_skips_a_height_is_rejected_as_out_of_order() {
     let (mut writer, _, url) = fresh_store().await;
     for (height, parent) in [(2, 1), (7, 6)] {
         let refused =
@@ -286,7 +286,7 @@ async fn a_block_above_the_next_height_is_out_of_order() {
         let ApplyError::OutOfOrder { expected, got } = refused else { panic!("{refused:?} for {parent}") };
         assert_eq!((expected, got), (Height::new(1), Height::new(height)));
     }
-    assert_eq!(count(&url, "block_headers").await, 0);
+    assert_eq!(count_rows(&url, "block_headers").await, 0);
 }
 
 #[tokio::test]
@@ -297,7 +297,7 @@ async fn a_store_continues_from_a_checkpoint_and_reports_the_gap() {
     writer.apply(&block(1, changes), SIGNED_VIEW).await.expect("it is stored");
     let base = StoreCheckpoint {
         height: Height::new(8),
-        block: digest_at(8),
+        block: block_digest_at(8),
         state: Digest::of(b"state"),
         agreed_time: MIDNIGHT,
         plans: vec![Arc::new(known), Arc::new(newest.clone())],
@@ -316,7 +316,7 @@ async fn a_store_continues_from_a_checkpoint_and_reports_the_gap() {
 
     let inside = writer.apply(&block(5, Vec::new()), SIGNED_VIEW).await.expect("the block is valid");
     assert_eq!(inside, ApplyOutcome::AlreadyApplied, "what is missing is not filled in");
-    let other = BlockHeader { parent: digest_at(70), ..block(9, Vec::new()).header };
+    let other = BlockHeader { parent: block_digest_at(70), ..block(9, Vec::new()).header };
     let other = AppliedBlock { header: other, ..block(9, Vec::new()) };
     let refused = writer.apply(&other, SIGNED_VIEW).await;
     assert!(matches!(refused, Err(ApplyError::Diverged { .. })), "{refused:?}");
@@ -337,14 +337,14 @@ async fn a_different_block_at_an_applied_height_or_on_another_parent_is_a_diverg
         other.header.digest = Digest::of(b"another");
         let refused = writer.apply(&other, SIGNED_VIEW).await.expect_err("the stored digest differs");
         let ApplyError::Diverged { stored, got, .. } = refused else { panic!("{refused:?}") };
-        assert_eq!((stored, got), (digest_at(height), Digest::of(b"another")));
+        assert_eq!((stored, got), (block_digest_at(height), Digest::of(b"another")));
     }
     let mut orphan = block(3, vec![]);
     orphan.header.parent = Digest::of(b"another");
     let refused = writer.apply(&orphan, SIGNED_VIEW).await.expect_err("the parent is not the newest block");
     assert!(matches!(refused, ApplyError::Diverged { .. }), "{refused:?}");
     assert!(!refused.failure_kind().is_transient());
-    assert_eq!(count(&url, "block_headers").await, 2);
+    assert_eq!(count_rows(&url, "block_headers").await, 2);
 }
 
 #[tokio::test]
@@ -359,9 +359,9 @@ async fn a_block_that_fails_halfway_leaves_no_rows() {
     for table in
         ["block_headers", "merged_windows", "window_values", "readings", "series", "plans", "certificates"]
     {
-        assert_eq!(count(&url, table).await, 0, "{table}");
+        assert_eq!(count_rows(&url, table).await, 0, "{table}");
     }
-    assert_eq!(partitions(&url).await, Vec::<String>::new());
+    assert_eq!(list_partitions(&url).await, Vec::<String>::new());
     assert_eq!(
         writer
             .apply(&block(1, vec![window, plan()]), SIGNED_VIEW)
@@ -390,9 +390,9 @@ async fn a_connection_lost_in_the_middle_leaves_nothing_and_the_block_can_be_sto
     assert!(refused.failure_kind().is_transient(), "{refused:?}");
     blocking.rollback().await.expect("the server answers");
     for table in ["block_headers", "merged_windows", "series"] {
-        assert_eq!(count(&url, table).await, 0, "{table}");
+        assert_eq!(count_rows(&url, table).await, 0, "{table}");
     }
-    assert_eq!(partitions(&url).await, Vec::<String>::new());
+    assert_eq!(list_partitions(&url).await, Vec::<String>::new());
     let mut writer = open(&url, identity()).await.expect("the server answers");
     assert_eq!(
         writer.apply(&first, SIGNED_VIEW).await.expect("the block has the next height"),
@@ -420,7 +420,7 @@ async fn terminate_waiting_backend(url: &str) {
     panic!("no session came to wait for the lock");
 }
 
-async fn partitions(url: &str) -> Vec<String> {
+async fn list_partitions(url: &str) -> Vec<String> {
     let mut connection = PgConnection::connect(url).await.expect("the server answers");
     sqlx::query_scalar("SELECT inhrelid::regclass::text FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid WHERE c.relkind = 'r' ORDER BY 1")
         .fetch_all(&mut connection)
@@ -440,7 +440,7 @@ async fn windows_are_read_back_exactly_from_their_daily_partitions() {
     ];
     writer.apply(&block(1, changes), SIGNED_VIEW).await.expect("the block has the next height");
     assert_eq!(
-        partitions(&url).await,
+        list_partitions(&url).await,
         [
             "findings_20261119",
             "findings_20261120",
@@ -452,10 +452,10 @@ async fn windows_are_read_back_exactly_from_their_daily_partitions() {
             "window_values_20261120",
         ]
     );
-    assert_eq!(count(&url, "ONLY merged_windows_20261119").await, 1);
-    assert_eq!(count(&url, "series").await, 3);
-    assert_eq!(count(&url, "window_gaps").await, 1);
-    assert_eq!(count(&url, "dashboard_values").await, 10);
+    assert_eq!(count_rows(&url, "ONLY merged_windows_20261119").await, 1);
+    assert_eq!(count_rows(&url, "series").await, 3);
+    assert_eq!(count_rows(&url, "window_gaps").await, 1);
+    assert_eq!(count_rows(&url, "dashboard_values").await, 10);
     for window in [&evening, &morning] {
         assert_eq!(store.values(window.window.start(WINDOW)).await, expected_stored_values(window));
     }
@@ -473,7 +473,7 @@ async fn plans_come_back_byte_for_byte_and_their_state_follows_the_receipts() {
     assert_eq!(plans[0].body, first.envelope().unverified_body());
     assert_eq!(plans[0].envelope, first.envelope().to_json());
     assert_eq!((plans[0].state.as_str(), plans[0].logged_at), ("logged", MIDNIGHT));
-    assert_eq!(count(&url, "certificate_signatures").await, 6);
+    assert_eq!(count_rows(&url, "certificate_signatures").await, 6);
     let newest = writer.newest_documents(9).await.expect("the server answers");
     assert!(newest.plans.contains(&first.envelope().to_json()) && newest.plans.len() == 2);
 
@@ -577,13 +577,13 @@ async fn untrusted_input_never_makes_a_block_unstorable() {
         FoldChange::Malformed,
     ];
     writer.apply(&block(1, changes), SIGNED_VIEW).await.expect("the block has the next height");
-    assert_eq!(count(&url, "refusals").await, 7);
+    assert_eq!(count_rows(&url, "refusals").await, 7);
     writer
         .apply(&block(2, vec![FoldChange::Malformed; 4_000]), SIGNED_VIEW)
         .await
         .expect("the block has the next height");
-    assert_eq!(count(&url, "refusals").await, 8, "identical refusals share one row");
-    assert_eq!(count(&url, "operator_requests").await, 1);
+    assert_eq!(count_rows(&url, "refusals").await, 8, "identical refusals share one row");
+    assert_eq!(count_rows(&url, "operator_requests").await, 1);
     let receipts = store.receipts(plan.digest()).await;
     assert_eq!(receipts.first().map(|(.., stored)| stored), Some(&envelope));
 }
@@ -735,7 +735,7 @@ async fn a_head_and_its_certificate_can_be_stored_in_either_order() {
         .expect("the block has the next height");
     let newest = (2, head(2, Mode::Act).to_bytes(), certified(2).envelope().to_json());
     assert_eq!(store.head().await, Some(newest));
-    assert_eq!(count(&url, "heads").await, 3);
+    assert_eq!(count_rows(&url, "heads").await, 3);
 }
 
 #[tokio::test]
@@ -752,7 +752,7 @@ async fn a_head_that_differs_from_the_certified_one_is_a_divergence_in_either_or
         .apply(&block(2, vec![FoldChange::HeadDerived(Box::new(head(2, Mode::Act)))]), SIGNED_VIEW)
         .await;
     assert!(matches!(refused, Err(ApplyError::Diverged { .. })), "{refused:?}");
-    assert_eq!(count(&url, "block_headers").await, 1);
+    assert_eq!(count_rows(&url, "block_headers").await, 1);
 }
 
 #[tokio::test]

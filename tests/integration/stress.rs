@@ -44,15 +44,15 @@ const SPEED: &str = "5";
 const BACKLOG: i64 = 30;
 
 /// Returns the command that runs a replica with the database at `url`.
-fn replica(cluster: &DevTestCluster, index: usize, url: &str) -> Command {
+fn replica_command(cluster: &DevTestCluster, index: usize, url: &str) -> Command {
     let mut command = quorate();
     command.args(["-o", "jsonl", "run", "--config"]).arg(cluster.replica_file(index));
     command.args(["--database-url", url, "--database-lag-max-blocks", &LAG_MAX.to_string()]);
     command
 }
 
-fn run(cluster: &mut DevTestCluster, url: &str) {
-    let command = replica(cluster, REPLICA_UNDER_TEST, url);
+fn start_with_database(cluster: &mut DevTestCluster, url: &str) {
+    let command = replica_command(cluster, REPLICA_UNDER_TEST, url);
     cluster.replace_replica(REPLICA_UNDER_TEST, command);
     cluster.eventually("the replica to answer", || cluster.status(REPLICA_UNDER_TEST));
 }
@@ -174,7 +174,7 @@ fn expected_rows_from_journal(replica_file: &Path, height: u64) -> ExpectedRows 
     for committed in blocks.iter().take_while(|committed| committed.block.height().number() <= height) {
         cycle.commit(&committed.block);
         expected.tip = committed.block.id().to_string();
-        expected.count("block_headers", 1);
+        expected.add_row_count("block_headers", 1);
         while let Some(step) = cycle.poll_output() {
             if let Step::Folded(folded) = step {
                 folded.changes.iter().for_each(|change| expected.add_change(change));
@@ -185,7 +185,7 @@ fn expected_rows_from_journal(replica_file: &Path, height: u64) -> ExpectedRows 
 }
 
 impl ExpectedRows {
-    fn count(&mut self, table: &'static str, rows: usize) {
+    fn add_row_count(&mut self, table: &'static str, rows: usize) {
         *self.rows.entry(table).or_default() += rows as u64;
     }
 
@@ -193,27 +193,27 @@ impl ExpectedRows {
     fn add_change(&mut self, change: &FoldChange) {
         match change {
             FoldChange::WindowClosed(closed) => {
-                self.count("merged_windows", 1);
-                self.count("readings", closed.readings.len());
-                self.count("window_values", closed.series.values().map(BTreeMap::len).sum());
+                self.add_row_count("merged_windows", 1);
+                self.add_row_count("readings", closed.readings.len());
+                self.add_row_count("window_values", closed.series.values().map(BTreeMap::len).sum());
                 self.windows.push(format!("{} {}", closed.window.index(), closed.cycle.number()));
             }
-            FoldChange::Gap { .. } => self.count("window_gaps", 1),
-            FoldChange::Found { .. } => self.count("findings", 1),
+            FoldChange::Gap { .. } => self.add_row_count("window_gaps", 1),
+            FoldChange::Found { .. } => self.add_row_count("findings", 1),
             FoldChange::PlanLogged(plan) => {
-                self.count("plans", 1);
-                self.count("certificates", 1);
-                self.count("certificate_signatures", plan.signers().len());
+                self.add_row_count("plans", 1);
+                self.add_row_count("certificates", 1);
+                self.add_row_count("certificate_signatures", plan.signers().len());
             }
-            FoldChange::HeadDerived(_) => self.count("heads", 1),
-            FoldChange::ReceiptLogged { .. } => self.count("receipts", 1),
+            FoldChange::HeadDerived(_) => self.add_row_count("heads", 1),
+            FoldChange::ReceiptLogged { .. } => self.add_row_count("receipts", 1),
             FoldChange::PlanRefused { .. }
             | FoldChange::ReceiptRefused { .. }
             | FoldChange::ReportRefused { .. }
             | FoldChange::OperatorRequestRefused { .. }
             | FoldChange::EvidenceRefused { .. }
             | FoldChange::RootRefused(_)
-            | FoldChange::Malformed => self.count("refusals", 1),
+            | FoldChange::Malformed => self.add_row_count("refusals", 1),
             _ => {}
         }
     }
@@ -261,7 +261,7 @@ fn consensus_and_signing_survive_every_database_fault_and_no_data_is_lost() {
     let url = small.clone().unwrap_or_else(|| database.create("r3"));
     cluster.wait_for_event("r0", "window_final", |reported| reported["series"] != 0);
     cluster.kill(&[REPLICA_UNDER_TEST]);
-    run(&mut cluster, &url);
+    start_with_database(&mut cluster, &url);
     wait_until_caught_up(&cluster);
 
     // Stop the database for longer than the lag limit. With r2 down, r0 and r1 cannot commit without this
@@ -317,7 +317,7 @@ fn a_restored_or_empty_database_is_refilled_once_and_old_partitions_are_dropped_
     engine.set_backlog(BACKLOG);
     cluster.wait_for_event("r0", "plan_logged", |_| true);
     cluster.kill(&[REPLICA_UNDER_TEST]);
-    run(&mut cluster, &url);
+    start_with_database(&mut cluster, &url);
     wait_until_caught_up(&cluster);
 
     // Restore an older backup while the replica runs.
@@ -356,7 +356,7 @@ fn a_restored_or_empty_database_is_refilled_once_and_old_partitions_are_dropped_
         DO $$ BEGIN EXECUTE 'ALTER TABLE readings DETACH PARTITION readings_'
             || to_char((now() + interval '5 days') AT TIME ZONE 'UTC', 'YYYYMMDD'); END $$";
     database.execute("r3", ahead);
-    run(&mut cluster, &url);
+    start_with_database(&mut cluster, &url);
     wait_for_status(&cluster, "old partitions to be dropped", |status| {
         // Queries keep working during the sweep.
         let newest = "SELECT count(*)::text FROM merged_windows WHERE start_at > now() - interval '1 day'";
@@ -385,17 +385,17 @@ fn a_lost_journal_and_another_replicas_database_are_refused_before_anything_is_s
     let elsewhere = cluster.directory().join("elsewhere");
     fs::create_dir(&elsewhere).expect("the directory is ours");
     copy(&journal, &elsewhere.join("journal"));
-    run(&mut cluster, &url);
+    start_with_database(&mut cluster, &url);
     wait_until_caught_up(&cluster);
 
     // Start another replica on this replica's database, and then a second process of this replica.
     cluster.kill(&[2]);
     assert_refused(
-        &run_to_exit(&cluster, replica(&cluster, 2, &url)),
+        &run_to_exit(&cluster, replica_command(&cluster, 2, &url)),
         4,
         &["belongs to replica r3 of cluster", "give this replica a separate database"],
     );
-    let mut second = replica(&cluster, REPLICA_UNDER_TEST, &url);
+    let mut second = replica_command(&cluster, REPLICA_UNDER_TEST, &url);
     second.arg("--data-dir").arg(&elsewhere);
     assert_refused(
         &run_to_exit(&cluster, second),
@@ -409,7 +409,7 @@ fn a_lost_journal_and_another_replicas_database_are_refused_before_anything_is_s
     let aside = |name: &str| cluster.directory().join(name);
     let (older, newest) = (aside("older"), aside("newest"));
     copy(&journal, &older);
-    run(&mut cluster, &url);
+    start_with_database(&mut cluster, &url);
     wait_until_caught_up(&cluster);
     let height = cluster.status(REPLICA_UNDER_TEST).expect("the process is running").height.number() + 10;
     wait_for_status(&cluster, "more signatures", |status| status.store.applied_height.number() >= height);
@@ -418,13 +418,13 @@ fn a_lost_journal_and_another_replicas_database_are_refused_before_anything_is_s
     let lost =
         ["was lost or is an older copy, so this replica does not vote", "next: restore the newest journal"];
     let missing = ["is missing, so this replica does not vote", "next: restore the newest journal"];
-    assert_refused(&run_to_exit(&cluster, replica(&cluster, REPLICA_UNDER_TEST, &url)), 4, &missing);
+    assert_refused(&run_to_exit(&cluster, replica_command(&cluster, REPLICA_UNDER_TEST, &url)), 4, &missing);
     copy(&older, &journal);
-    assert_refused(&run_to_exit(&cluster, replica(&cluster, REPLICA_UNDER_TEST, &url)), 4, &lost);
+    assert_refused(&run_to_exit(&cluster, replica_command(&cluster, REPLICA_UNDER_TEST, &url)), 4, &lost);
 
     // If the database is down at startup, the old journal is detected once the database is back.
     database.stop();
-    let late = replica(&cluster, REPLICA_UNDER_TEST, &url);
+    let late = replica_command(&cluster, REPLICA_UNDER_TEST, &url);
     let late = run_to_exit_after(&cluster, late, || {
         cluster.eventually("the replica to answer", || cluster.status(REPLICA_UNDER_TEST));
         database.start_again();
@@ -433,16 +433,16 @@ fn a_lost_journal_and_another_replicas_database_are_refused_before_anything_is_s
 
     // Start on a database that a newer version has migrated.
     copy(&newest, &journal);
-    run(&mut cluster, &url);
+    start_with_database(&mut cluster, &url);
     wait_until_caught_up(&cluster);
     cluster.kill(&[REPLICA_UNDER_TEST]);
     let newer = "INSERT INTO _sqlx_migrations (version, description, success, checksum, execution_time)
         VALUES (9000, 'later', true, '\\x00', 0)";
     database.execute("r3", newer);
     let words = ["has schema version 9000", "run the newer program", "an empty database"];
-    assert_refused(&run_to_exit(&cluster, replica(&cluster, REPLICA_UNDER_TEST, &url)), 4, &words);
+    assert_refused(&run_to_exit(&cluster, replica_command(&cluster, REPLICA_UNDER_TEST, &url)), 4, &words);
     let bad = "postgres://bob:hunter2@host:port/db";
-    let output = run_to_exit(&cluster, replica(&cluster, REPLICA_UNDER_TEST, bad));
+    let output = run_to_exit(&cluster, replica_command(&cluster, REPLICA_UNDER_TEST, bad));
     assert_refused(&output, 78, &["the database URL is malformed", "next: correct database_url"]);
     assert!(!String::from_utf8_lossy(&output.stderr).contains("hunter2"));
 }

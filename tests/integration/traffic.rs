@@ -152,7 +152,7 @@ impl TappedCluster {
         }
     }
 
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         while let Some(FrameInFlight { from, to, bytes }) = self.wires.pop_front() {
             let replica = &mut self.replicas[to.as_usize()];
             match borsh::from_slice(&bytes).expect("what is sent can be read") {
@@ -178,13 +178,13 @@ impl TappedCluster {
             cycle.report(window, summary(backlog), &UnseenSources::default(), reported_at);
             self.process_outputs(index);
         }
-        self.settle();
+        self.run_until_idle();
         // Advance the clock, so that the replica whose turn it is submits the certificate.
         for index in (0..REPLICAS).map(ReplicaIndex::new) {
             self.replicas[index.as_usize()].cycle.tick(reported_at.plus(Millis::from_secs(2)));
             self.process_outputs(index);
         }
-        self.settle();
+        self.run_until_idle();
     }
 }
 

@@ -171,7 +171,7 @@ fn configuration_errors_show_the_file_line_and_column() {
 }
 
 #[test]
-fn broken_documents_and_recordings_are_refused_by_name() {
+fn errors_for_broken_documents_and_recordings_name_the_input() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let path = |name: &str| directory.path().join(name);
     let recording = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/airflow-incident.otlp.gz");
@@ -242,7 +242,7 @@ fn create_single_replica_cluster(directory: &Path) -> (PathBuf, String) {
 }
 
 #[test]
-fn files_with_the_wrong_permissions_are_named() {
+fn errors_name_the_file_that_has_the_wrong_permissions() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let (file, _) = create_single_replica_cluster(directory.path());
     let key = file.with_file_name("replica.key");
@@ -304,7 +304,7 @@ impl SmallDisk {
         fs::write(self.0.join("filling"), zeros).expect("there is enough capacity");
     }
 
-    fn clear(&self) {
+    fn remove_filler_file(&self) {
         fs::remove_file(self.0.join("filling")).expect("it is there");
     }
 }
@@ -329,20 +329,20 @@ fn a_replica_reports_a_full_disk_and_continues_once_there_is_free_space() {
     assert_errors(&disk.0, &[(&run, 1, &full)]);
 
     // The replica runs until the disk is full, and then exits with the reason.
-    disk.clear();
+    disk.remove_filler_file();
     disk.fill(24 * 1024);
     assert_errors(&disk.0, &[(&run, 1, &full)]);
     let before = height_at_start(&disk, &run);
 
     // With free space, it continues from its previous height.
-    disk.clear();
+    disk.remove_filler_file();
     disk.fill(48 * 1024);
     assert!(height_at_start(&disk, &run) >= before, "no committed block is lost");
 }
 
 /// Runs a replica until its disk is full, and returns the height at which it started.
 fn height_at_start(disk: &SmallDisk, run: &str) -> u64 {
-    disk.clear();
+    disk.remove_filler_file();
     disk.fill(12 * 1024);
     let output = Command::new(env!("CARGO_BIN_EXE_quorate"))
         .args(run.split_whitespace())

@@ -96,7 +96,7 @@ impl RecordedAirflow {
             Self { url, engine: Arc::new(Mutex::new(engine)), answers: Arc::new(recorded_answers()) };
         let routes = Router::new()
             .route("/auth/token", post(log_in))
-            .route("/api/v2/version", get(version))
+            .route("/api/v2/version", get(handle_version))
             .route("/api/v2/pools/{name}", any(handle_pool))
             .route("/api/v2/dags/{id}", any(handle_dag))
             .route("/api/v2/dags/{id}/dagRuns", post(handle_new_run))
@@ -130,7 +130,7 @@ impl RecordedAirflow {
     }
 
     /// Logs a request. Returns an error response if it is not authenticated or a failure is configured.
-    fn admit(&self, headers: &HeaderMap, request: String) -> Option<Response> {
+    fn log_and_check_request(&self, headers: &HeaderMap, request: String) -> Option<Response> {
         let mut engine = self.engine();
         let changes = !request.starts_with("GET");
         engine.asked.push(request);
@@ -195,7 +195,7 @@ async fn log_in(State(server): State<RecordedAirflow>, Json(body): Json<Value>) 
     server.recorded_response_with("token", |answer| answer["access_token"] = token.into())
 }
 
-async fn version(State(server): State<RecordedAirflow>) -> Json<Value> {
+async fn handle_version(State(server): State<RecordedAirflow>) -> Json<Value> {
     Json(json!({ "version": server.engine().version, "git_version": null }))
 }
 
@@ -209,7 +209,9 @@ async fn handle_pool(
 ) -> Response {
     let body = body.map(|Json(body)| body);
     let path = format!("/api/v2/pools/{name}");
-    if let Some(refusal) = server.admit(&headers, format_request(&method, &path, &query, body.as_ref())) {
+    if let Some(refusal) =
+        server.log_and_check_request(&headers, format_request(&method, &path, &query, body.as_ref()))
+    {
         return refusal;
     }
     let engine = server.engine();
@@ -263,7 +265,9 @@ async fn handle_dag(
 ) -> Response {
     let body = body.map(|Json(body)| body);
     let path = format!("/api/v2/dags/{id}");
-    if let Some(refusal) = server.admit(&headers, format_request(&method, &path, &query, body.as_ref())) {
+    if let Some(refusal) =
+        server.log_and_check_request(&headers, format_request(&method, &path, &query, body.as_ref()))
+    {
         return refusal;
     }
     if id != "flaky_ingest" {
@@ -293,7 +297,7 @@ async fn handle_new_run(
 ) -> Response {
     let path = format!("/api/v2/dags/{id}/dagRuns");
     let request = format_request(&Method::POST, &path, &BTreeMap::new(), Some(&body));
-    if let Some(refusal) = server.admit(&headers, request) {
+    if let Some(refusal) = server.log_and_check_request(&headers, request) {
         return refusal;
     }
     if body.get("logical_date").is_none() {
@@ -318,7 +322,9 @@ async fn handle_tasks(
     headers: HeaderMap,
 ) -> Response {
     let path = format!("/api/v2/dags/{id}/dagRuns/~/taskInstances");
-    if let Some(refusal) = server.admit(&headers, format_request(&Method::GET, &path, &query, None)) {
+    if let Some(refusal) =
+        server.log_and_check_request(&headers, format_request(&Method::GET, &path, &query, None))
+    {
         return refusal;
     }
     if id != "flaky_ingest" {
@@ -364,7 +370,7 @@ async fn handle_clear(
 ) -> Response {
     let path = format!("/api/v2/dags/{id}/clearTaskInstances");
     let request = format_request(&Method::POST, &path, &BTreeMap::new(), Some(&body));
-    if let Some(refusal) = server.admit(&headers, request) {
+    if let Some(refusal) = server.log_and_check_request(&headers, request) {
         return refusal;
     }
     if id != "flaky_ingest" {

@@ -14,16 +14,16 @@ pub(crate) fn check_labels(files: &[(String, String)]) -> Vec<TidyViolation> {
     let mut breach =
         |path: &str, line: usize, rule: String| breaches.push(TidyViolation::new(path, line, rule));
     let mut defined = BTreeMap::new();
-    for (path, line, text) in lines(files) {
+    for (path, line, text) in numbered_lines(files) {
         if let Some(label) = defined_label(text)
             && let Some((other, at)) = defined.insert(label, (path, line))
         {
             breach(path, line, format!("{label} is already defined at {other}:{at}"));
         }
     }
-    let prefixes: BTreeSet<&str> = defined.keys().filter_map(|label| prefix(label)).collect();
+    let prefixes: BTreeSet<&str> = defined.keys().filter_map(|label| label_prefix(label)).collect();
     let mut kept = BTreeSet::new();
-    for (path, line, text) in lines(files) {
+    for (path, line, text) in numbered_lines(files) {
         let is_code = path.ends_with(".rs");
         let prose = if is_code { text.split_once("//").map_or("", |(_, comment)| comment) } else { text };
         for label in labels(text) {
@@ -31,11 +31,13 @@ pub(crate) fn check_labels(files: &[(String, String)]) -> Vec<TidyViolation> {
                 if is_code && !(path == *home && text.starts_with("//!")) {
                     kept.insert(label);
                 }
-            } else if prefix(label).is_some_and(|prefix| prefixes.contains(prefix)) {
+            } else if label_prefix(label).is_some_and(|prefix| prefixes.contains(prefix)) {
                 breach(path, line, format!("no rule has the label {label}"));
             }
         }
-        for label in labels(prose).filter(|label| prefix(label).is_none() && !defined.contains_key(label)) {
+        for label in
+            labels(prose).filter(|label| label_prefix(label).is_none() && !defined.contains_key(label))
+        {
             breach(path, line, format!("{label} lacks the prefix of its rule's module"));
         }
     }
@@ -49,7 +51,7 @@ pub(crate) fn check_labels(files: &[(String, String)]) -> Vec<TidyViolation> {
     breaches
 }
 
-fn lines(files: &[(String, String)]) -> impl Iterator<Item = (&str, usize, &str)> {
+fn numbered_lines(files: &[(String, String)]) -> impl Iterator<Item = (&str, usize, &str)> {
     files.iter().filter(|(path, _)| path.ends_with(".rs") || path.ends_with(".md")).flat_map(
         |(path, text)| text.lines().zip(1..).map(move |(line, number)| (path.as_str(), number, line)),
     )
@@ -71,12 +73,12 @@ fn labels(text: &str) -> impl Iterator<Item = &str> {
 fn is_label(word: &str) -> bool {
     let number = word.rsplit_once('-').map_or(word, |(_, number)| number);
     let digits = number.strip_prefix(|c: char| c.is_ascii_uppercase()).unwrap_or(number);
-    let begins = prefix(word)
+    let begins = label_prefix(word)
         .map_or(digits != word, |prefix| prefix.len() > 1 && prefix.chars().all(|c| c.is_ascii_uppercase()));
     begins && (1..=2).contains(&digits.len()) && digits.chars().all(|c| c.is_ascii_digit())
 }
 
-fn prefix(label: &str) -> Option<&str> {
+fn label_prefix(label: &str) -> Option<&str> {
     label.rsplit_once('-').map(|(prefix, _)| prefix)
 }
 

@@ -11,13 +11,13 @@ use super::rules::TidyViolation;
 pub(crate) fn check_links(root: &Path, files: &[(String, String)]) -> Vec<TidyViolation> {
     let pages = files.iter().filter(|(path, _)| path.ends_with(".md"));
     let broken = |(page, text): &(String, String)| -> Vec<TidyViolation> {
-        let broken = links(text).filter(|(_, link)| is_broken_link(root, files, page, link));
+        let broken = find_links(text).filter(|(_, link)| is_broken_link(root, files, page, link));
         broken.map(|(line, link)| TidyViolation::new(page, line, format!("broken link: {link}"))).collect()
     };
     pages.flat_map(broken).collect()
 }
 
-fn links(text: &str) -> impl Iterator<Item = (usize, &str)> {
+fn find_links(text: &str) -> impl Iterator<Item = (usize, &str)> {
     (1..).zip(text.lines()).flat_map(|(line, text)| {
         let targets = text.split("](").skip(1).filter_map(|rest| rest.split_once(')'));
         targets.map(move |(target, _)| (line, target))
@@ -32,7 +32,7 @@ fn is_broken_link(root: &Path, files: &[(String, String)], page: &str, link: &st
     let path = if file.is_empty() { PathBuf::from(page) } else { resolve_relative(page, file) };
     let text = files.iter().find(|(known, _)| Path::new(known) == path).map(|(_, text)| text);
     match text {
-        Some(text) => !heading.is_empty() && !headings(text).any(|known| known == heading),
+        Some(text) => !heading.is_empty() && !heading_anchors(text).any(|known| known == heading),
         None => !root.join(path).exists(),
     }
 }
@@ -51,7 +51,7 @@ fn resolve_relative(page: &str, file: &str) -> PathBuf {
     path
 }
 
-fn headings(text: &str) -> impl Iterator<Item = String> {
+fn heading_anchors(text: &str) -> impl Iterator<Item = String> {
     let outside_of_code = text.split("```").step_by(2).flat_map(str::lines);
     let titles = outside_of_code.filter(|line| line.starts_with('#')).filter_map(|line| line.split_once(' '));
     titles.map(|(_, title)| {
@@ -61,7 +61,7 @@ fn headings(text: &str) -> impl Iterator<Item = String> {
 }
 
 #[test]
-fn a_link_leads_to_a_page_and_a_heading() {
+fn links_must_point_to_an_existing_page_and_heading() {
     let page = |name: &str, text: &str| (name.to_owned(), text.to_owned());
     let other = "# Other\n```sh\n# no heading\n```\n## 2. The `end`, at last\n";
     let files =

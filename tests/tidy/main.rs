@@ -105,7 +105,7 @@ fn every_test_in_the_fault_table_exists() {
 
 /// Checks that every mutant patch still applies, because a stale patch injects no bug.
 #[test]
-fn every_planted_bug_still_applies() {
+fn every_mutation_testing_patch_still_applies() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut patches = Vec::new();
     for entry in fs::read_dir(root.join("tests/sim/mutants")).expect("the directory of mutant patches exists")
@@ -132,7 +132,7 @@ fn project_files() -> Vec<(String, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut found = Vec::new();
     for directory in DIRECTORIES {
-        collect(root, &root.join(directory), &mut found);
+        collect_files(root, &root.join(directory), &mut found);
     }
     for file in FILES {
         if let Ok(text) = fs::read_to_string(root.join(file)) {
@@ -143,14 +143,14 @@ fn project_files() -> Vec<(String, String)> {
     found
 }
 
-fn collect(root: &Path, directory: &Path, found: &mut Vec<(String, String)>) {
+fn collect_files(root: &Path, directory: &Path, found: &mut Vec<(String, String)>) {
     const EXTENSIONS: &[&str] = &["rs", "md", "toml", "sh", "py", "sql", ""];
     let Ok(entries) = fs::read_dir(directory) else { return };
     for entry in entries {
         let path = entry.expect("the directory is readable").path();
         if path.is_dir() {
             if !path.ends_with("target") {
-                collect(root, &path, found);
+                collect_files(root, &path, found);
             }
             continue;
         }

@@ -215,7 +215,7 @@ fn io_is_rejected_outside_the_listed_files() {
 }
 
 #[test]
-fn listed_files_exist() {
+fn every_entry_of_the_io_allowlist_must_exist() {
     let tree = [("src/relay/run.rs".to_owned(), String::new())];
     assert_eq!(check_io_entry("src/relay/", &tree), None);
     assert!(check_io_entry("src/relay/gone.rs", &tree).is_some());

@@ -63,7 +63,7 @@ impl ExecActuator {
             match tokio::time::timeout(self.timeout, communicate(&mut child, input)).await {
                 Ok(ended) => ended.map_err(failed)?,
                 Err(_) => {
-                    kill_group(group);
+                    kill_process_group(group);
                     child.wait().await.map_err(failed)?;
                     let seconds = self.timeout.as_secs();
                     return Err(ActuatorError::Timeout { command: command(), seconds });
@@ -128,7 +128,7 @@ async fn read_truncated(pipe: Option<impl AsyncRead + Unpin>, keep: u64) -> std:
     Ok(kept)
 }
 
-fn kill_group(group: Option<u32>) {
+fn kill_process_group(group: Option<u32>) {
     let pid = group.and_then(|id| i32::try_from(id).ok()).and_then(rustix::process::Pid::from_raw);
     if let Some(pid) = pid {
         // This fails only if the whole group has already exited, which is the goal.
@@ -150,7 +150,7 @@ mod tests {
     };
 
     /// Returns an actuator that runs a shell script, with the directory as `$0` and the subcommand as `$1`.
-    fn shell(script: &str, directory: &Path, timeout: Duration) -> ExecActuator {
+    fn shell_actuator(script: &str, directory: &Path, timeout: Duration) -> ExecActuator {
         let arguments = ["-c", script, &directory.to_string_lossy()].map(str::to_owned).to_vec();
         ExecActuator::new("/bin/sh".to_owned(), arguments, timeout)
     }
@@ -164,7 +164,7 @@ mod tests {
             read) echo '{"kind":"slots", "slots":6}' ;;
             *) cat > "$0/$1" ;;
         esac"#;
-        let exec = shell(script, directory.path(), LONG_TIMEOUT);
+        let exec = shell_actuator(script, directory.path(), LONG_TIMEOUT);
         assert_eq!(
             exec.read(&plan()).await.expect("the command prints a state"),
             DesiredState::Slots { slots: 6 }
@@ -184,7 +184,7 @@ mod tests {
     #[tokio::test]
     async fn command_failures_and_invalid_output_are_reported() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let failing = shell("echo no such pool >&2; exit 3", directory.path(), LONG_TIMEOUT);
+        let failing = shell_actuator("echo no such pool >&2; exit 3", directory.path(), LONG_TIMEOUT);
         match failing.read(&plan()).await {
             Err(ActuatorError::Failed { status, complaint, .. }) => {
                 assert_eq!((status.code(), complaint.as_str()), (Some(3), "no such pool"));
@@ -192,8 +192,9 @@ mod tests {
             other => panic!("{other:?}"),
         }
         for nonsense in ["six", r#"{"kind":"slots"}"#, r#"{"kind":"slots","slots":6,"of":"x"}"#, ""] {
-            let read =
-                shell(&format!("echo '{nonsense}'"), directory.path(), LONG_TIMEOUT).read(&plan()).await;
+            let read = shell_actuator(&format!("echo '{nonsense}'"), directory.path(), LONG_TIMEOUT)
+                .read(&plan())
+                .await;
             assert!(matches!(read, Err(ActuatorError::NoState { .. })), "{nonsense}: {read:?}");
         }
         let missing =
@@ -204,7 +205,8 @@ mod tests {
     #[tokio::test]
     async fn a_command_that_ignores_stdin_and_floods_stdout_does_not_block() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let deaf = shell("exec <&-; head -c 1000000 /dev/zero; exit 0", directory.path(), LONG_TIMEOUT);
+        let deaf =
+            shell_actuator("exec <&-; head -c 1000000 /dev/zero; exit 0", directory.path(), LONG_TIMEOUT);
         deaf.set(&certified_plan(&plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
             .await
             .expect("it succeeds");
@@ -214,7 +216,7 @@ mod tests {
     async fn a_command_that_hangs_is_killed_with_its_children() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let script = r#"DIRECTORY=$0 sleep 600 & wait"#;
-        let hanging = shell(script, directory.path(), Duration::from_millis(500));
+        let hanging = shell_actuator(script, directory.path(), Duration::from_millis(500));
         let read = hanging.read(&plan()).await;
         assert!(matches!(read, Err(ActuatorError::Timeout { .. })), "{read:?}");
         // The child process may exit slightly later.

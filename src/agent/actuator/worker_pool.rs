@@ -95,7 +95,7 @@ impl PoolMetrics {
         pools
     }
 
-    fn set(&self, pool: &TargetId, levels: PoolGauges) {
+    fn set_gauges(&self, pool: &TargetId, levels: PoolGauges) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(pool.clone(), levels);
     }
 }
@@ -193,7 +193,7 @@ impl Actuator for WorkerPool {
 
     async fn set(&self, plan: &Certified<Plan>, aim: ApplyGoal, _: PlanAttempt) -> Result<(), ActuatorError> {
         let (answer, answered) = oneshot::channel();
-        let request = PoolRequest::Set(aim.state_in(plan.document()), answer);
+        let request = PoolRequest::Set(aim.target_state_for(plan.document()), answer);
         self.requests.send(request).await.map_err(|_| stopped_error())?;
         let kept = answered.await.map_err(|_| stopped_error())?;
         kept.map_err(|error| ActuatorError::Pool(format!("cannot save the state: {error}")))
@@ -214,7 +214,7 @@ impl WorkerPoolTask {
         loop {
             self.start_jobs();
             if let Some(metrics) = &self.settings.metrics {
-                metrics.set(
+                metrics.set_gauges(
                     &self.settings.target,
                     [self.state.slots.into(), self.running.len() as u64, self.queued],
                 );
@@ -363,7 +363,7 @@ mod tests {
         }
     }
 
-    fn slots(slots: u32) -> DesiredState {
+    fn slots_state(slots: u32) -> DesiredState {
         DesiredState::Slots { slots }
     }
 
@@ -371,13 +371,13 @@ mod tests {
     async fn a_pool_keeps_its_slots_across_a_restart() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let pool = WorkerPool::start(settings(directory.path())).expect("it is new");
-        assert_eq!(pool.read(&plan()).await.expect("it runs"), slots(3));
+        assert_eq!(pool.read(&plan()).await.expect("it runs"), slots_state(3));
         pool.set(&certified_plan(&plan()), ApplyGoal::Desired, PlanAttempt::FIRST).await.expect("it runs");
-        assert_eq!(pool.read(&plan()).await.expect("it runs"), slots(6));
+        assert_eq!(pool.read(&plan()).await.expect("it runs"), slots_state(6));
         let again = WorkerPool::start(settings(directory.path())).expect("the state file is intact");
-        assert_eq!(again.read(&plan()).await.expect("it runs"), slots(6));
+        assert_eq!(again.read(&plan()).await.expect("it runs"), slots_state(6));
         again.set(&certified_plan(&plan()), ApplyGoal::Rollback, PlanAttempt::FIRST).await.expect("it runs");
-        assert_eq!(again.read(&plan()).await.expect("it runs"), slots(3));
+        assert_eq!(again.read(&plan()).await.expect("it runs"), slots_state(3));
     }
 
     #[tokio::test]
@@ -394,13 +394,13 @@ mod tests {
         assert_eq!(pool.read(&pause).await.expect("it runs"), DesiredState::Running {});
         pool.set(&certified_plan(&pause), ApplyGoal::Desired, PlanAttempt::FIRST).await.expect("it runs");
         assert_eq!(pool.read(&pause).await.expect("it runs"), DesiredState::Paused {});
-        assert_eq!(pool.read(&plan()).await.expect("it runs"), slots(3));
+        assert_eq!(pool.read(&plan()).await.expect("it runs"), slots_state(3));
         pool.set(&certified_plan(&pause), ApplyGoal::Rollback, PlanAttempt::FIRST).await.expect("it runs");
         assert_eq!(pool.read(&pause).await.expect("it runs"), DesiredState::Running {});
     }
 
     #[tokio::test]
-    async fn a_damaged_file_is_refused() {
+    async fn a_corrupt_pool_state_file_is_rejected() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(directory.path().join("pool"), b"{\"slots\":3}").expect("the directory is writable");
         assert!(WorkerPool::start(settings(directory.path())).is_err());
@@ -425,17 +425,17 @@ mod tests {
         .expect("it is new");
         let mut seen = BTreeMap::new();
         while seen.get("worker_pool.running") != Some(&3) || seen.get("worker_pool.queued") < Some(&5) {
-            seen = gauges(&exports.recv().await.expect("it exports"));
+            seen = decode_gauges(&exports.recv().await.expect("it exports"));
         }
         assert_eq!(seen.get("worker_pool.slots"), Some(&3));
         pool.set(&certified_plan(&plan()), ApplyGoal::Desired, PlanAttempt::FIRST).await.expect("it runs");
         while seen.get("worker_pool.running") != Some(&6) {
-            seen = gauges(&exports.recv().await.expect("it exports"));
+            seen = decode_gauges(&exports.recv().await.expect("it exports"));
         }
         assert_eq!(seen.get("worker_pool.slots"), Some(&6));
     }
 
-    fn gauges(body: &[u8]) -> BTreeMap<String, i64> {
+    fn decode_gauges(body: &[u8]) -> BTreeMap<String, i64> {
         let request = ExportMetricsServiceRequest::decode(body).expect("it is OTLP");
         let metrics = request.resource_metrics.iter().flat_map(|resource| &resource.scope_metrics);
         metrics

@@ -146,7 +146,10 @@ impl AgentFile {
         let mut engines: Vec<EngineTable> = Vec::new();
         for engine in file.engine {
             if engines.iter().any(|earlier| earlier.name == *engine.name.get_ref()) {
-                return Err(checking.source.error(engine.name.span(), "another engine has this name; give each [[engine]] a unique `name`"));
+                return Err(checking.source.error(
+                    engine.name.span(),
+                    "another engine has this name; give each [[engine]] a unique `name`",
+                ));
             }
             engines.push(checking.validate_engine(engine)?);
         }

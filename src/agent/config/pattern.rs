@@ -171,7 +171,7 @@ mod tests {
     use super::{TargetId, TargetPattern, fill_placeholders};
 
     #[test]
-    fn a_label_overrides_the_captured_part_with_the_same_name() {
+    fn a_target_label_supplies_the_value_of_the_placeholder_with_its_name() {
         let pattern: TargetPattern = "pool/{pool}".parse().expect("a valid pattern");
         for (name, label, expected) in [
             ("pool/nightly_etl-1a2b", "nightly etl", Some("nightly etl")),

@@ -186,10 +186,9 @@ impl ActuatorPrototype {
             Self::Exec(ExecCommandConfig { program, arguments, timeout }) => {
                 let is_odd = |value: &String| !target.as_str().contains(value) || value.contains('/');
                 if placeholder_names(program).filter_map(|key| parts.get(key)).any(is_odd) {
-                    return Err(
-                        "a target's label cannot be part of a program's path; pass the label as an \
-                             argument to the program".to_owned()
-                    );
+                    return Err("a target's label cannot be part of a program's path; pass the label as an \
+                             argument to the program"
+                        .to_owned());
                 }
                 Ok(AnyActuator::Exec(ExecActuator::new(
                     fill(program),

@@ -39,7 +39,7 @@ fn config_errors_are_reported_with_their_location() {
 }
 
 #[tokio::test]
-async fn each_target_is_read_under_its_own_name_and_all_share_one_login() {
+async fn targets_of_one_engine_are_read_by_their_own_names_and_share_one_login() {
     let asked = Arc::new(Mutex::new(Vec::new()));
     let note = Arc::clone(&asked);
     let engine = Router::new().fallback(async move |uri: Uri| {

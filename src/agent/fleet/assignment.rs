@@ -14,7 +14,7 @@ use crate::{
     event::{AgentEvent, TargetEvent},
     state_file::read_state,
     supervise::NewWorkers,
-    worker::{Grant, TargetWorker},
+    worker::{TargetAuthorization, TargetWorker},
 };
 use quorate_documents::roster::RosterEntry;
 use quorate_execute::agent::check_entitlement;
@@ -64,7 +64,7 @@ impl<T: TargetProvider> WorkerAssignment<T> {
             }
             let is_complete =
                 view.shards.values().all(|shard| shard.head.is_none() || shard.is_roster_confirmed());
-            (self.candidates(&view), view.target_shards.len(), is_complete)
+            (self.targets_without_workers(&view), view.target_shards.len(), is_complete)
         };
         let (mut workers, mut events) = (Vec::new(), Vec::new());
         if self.owners.is_none() && is_complete {
@@ -95,7 +95,7 @@ impl<T: TargetProvider> WorkerAssignment<T> {
 
     /// Returns the targets that the agent's settings select and that have no worker task. A target is omitted
     /// until the agent has fetched the owners and agent keys for its shard.
-    fn candidates(&self, view: &AgentView) -> Vec<WorkerCandidate> {
+    fn targets_without_workers(&self, view: &AgentView) -> Vec<WorkerCandidate> {
         let unserved = view.target_shards.keys().filter(|target| !self.served.contains(*target));
         let candidate = |target: &TargetId| {
             // Before the first head, the saved roster lets a worker follow its plan's `on_stale`.
@@ -142,7 +142,7 @@ impl<T: TargetProvider> WorkerAssignment<T> {
     ) -> Option<Result<Box<TargetWorker<T::Actuator>>, String>> {
         let (key, mut labels) = (self.common.key.public().id(), BTreeMap::new());
         let grant = match entry {
-            None => Grant::ByName,
+            None => TargetAuthorization::ByName,
             Some(entry) if self.owners.is_none() && entry.agents.contains(&key) => return None,
             Some(entry) => {
                 let owners = self.owners.clone().unwrap_or_default();
@@ -150,7 +150,7 @@ impl<T: TargetProvider> WorkerAssignment<T> {
                     return Some(Err(why.to_string()));
                 }
                 labels = entry.labels;
-                Grant::ByRoster { owners, labels: Digest::of_value(&labels) }
+                TargetAuthorization::ByRoster { owners, labels: Digest::of_value(&labels) }
             }
         };
         let made = self.targets.actuator_with_labels(target, &labels)?;
@@ -162,7 +162,7 @@ impl<T: TargetProvider> WorkerAssignment<T> {
     fn load_worker(
         &self,
         target: &TargetId,
-        grant: Grant,
+        grant: TargetAuthorization,
         actuator: T::Actuator,
         engine: EngineLimiter,
     ) -> Result<Box<TargetWorker<T::Actuator>>, AgentError> {

@@ -10,7 +10,7 @@ use super::{AgentReplicaClient, RESPONSE_TIMEOUT, ReplicaRequestResult, next_res
 use crate::fault::ResponseFault;
 use quorate_api::StateReportResponse;
 use quorate_documents::roster::{MAX_ROSTER_BYTES, Roster};
-use quorate_runtime::http::client::{ResponseLimits, end_attempt};
+use quorate_runtime::http::client::{ResponseLimits, record_attempt_outcome};
 use quorate_types::{Digest, Envelope, MAX_ENVELOPE_BYTES, Shard, TargetId};
 
 /// The result of fetching a shard's roster, which lists its targets with their owners and agent keys.
@@ -70,7 +70,7 @@ impl AgentReplicaClient {
                 let answer = client
                     .post(&format!("{address}/v1/state-reports"), "application/json", body, bounds)
                     .await;
-                end_attempt(attempt, &answer);
+                record_attempt_outcome(attempt, &answer);
                 (address, answer.map_err(|error| ResponseFault::from_http_error(&error)))
             });
         }

@@ -17,8 +17,8 @@ use tokio::{
 };
 
 use self::cluster::{
-    AgentUnderTest, FeedCluster, ScriptedTarget, expect_stop_on_contradiction, fresh_head, fresh_plan, serve,
-    settings, slots, start, start_with,
+    AgentUnderTest, MockReplicaCluster, ScriptedTarget, expect_stop_on_contradiction, fresh_head, fresh_plan,
+    serve, settings, slots_state, start, start_with_actuator,
 };
 use super::{Agent, AgentError, AgentSettings};
 use crate::{
@@ -31,7 +31,8 @@ use crate::{
 use quorate_documents::{
     certified::Certified,
     fixtures::{
-        self, agent_key, certified_head, certified_plan, committee, head_of, plan, target, verified_root,
+        self, agent_key, certified_head, certified_plan, committee, head_listing_plan, plan, target,
+        verified_root,
     },
     head::{Head, Mode},
     plan::{DesiredState, Limits, OnStale, Plan, Preconditions},
@@ -52,16 +53,16 @@ const LONG_STALE_AFTER: Millis = Millis::from_secs(300);
 #[tokio::test]
 async fn a_plan_is_verified_applied_read_back_and_confirmed_by_a_receipt() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = FeedCluster::start().await;
-    let target = ScriptedTarget::accepting_all_changes(slots(3));
+    let mut cluster = MockReplicaCluster::start().await;
+    let target = ScriptedTarget::accepting_all_changes(slots_state(3));
     let mut agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
     let plan = fresh_plan();
     let head = fresh_head(8, Mode::Act, &plan);
     cluster.publish(&plan, &head);
     let receipt = cluster.next_receipt().await;
     assert_eq!(receipt.outcome, ReceiptOutcome::Applied {});
-    assert_eq!((receipt.before, receipt.after, receipt.counter), (slots(3), slots(6), 1));
-    assert_eq!(target.state(), slots(6));
+    assert_eq!((receipt.before, receipt.after, receipt.counter), (slots_state(3), slots_state(6), 1));
+    assert_eq!(target.state(), slots_state(6));
     agent.wait_for(|event| matches!(event, AgentEvent::Verified { .. }).then_some(())).await;
     agent.wait_for(|event| matches!(event, AgentEvent::Applied { .. }).then_some(())).await;
     agent.wait_for(|event| matches!(event, AgentEvent::ReadBack { .. }).then_some(())).await;
@@ -107,18 +108,19 @@ impl Actuator for EventCountingTarget {
 #[tokio::test]
 async fn plan_events_are_emitted_only_after_the_target_is_set() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = FeedCluster::start().await;
+    let mut cluster = MockReplicaCluster::start().await;
     let (target, reported) =
-        (ScriptedTarget::accepting_all_changes(slots(3)), Arc::new(Mutex::new(Vec::new())));
+        (ScriptedTarget::accepting_all_changes(slots_state(3)), Arc::new(Mutex::new(Vec::new())));
     let plan = fresh_plan();
     cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
-    let mut agent = start_with(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), |events| {
-        EventCountingTarget {
-            target: target.clone(),
-            events: events.downgrade(),
-            event_counts: Arc::clone(&reported),
-        }
-    });
+    let mut agent =
+        start_with_actuator(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), |events| {
+            EventCountingTarget {
+                target: target.clone(),
+                events: events.downgrade(),
+                event_counts: Arc::clone(&reported),
+            }
+        });
     // No events are consumed until the target has been set.
     assert_eq!(cluster.next_receipt().await.outcome, ReceiptOutcome::Applied {});
     let [reported] = reported.lock().expect("the lock is not poisoned")[..] else {
@@ -161,16 +163,17 @@ impl Actuator for SlowTarget {
 }
 
 #[tokio::test]
-async fn a_stop_that_arrives_during_a_read_is_honored() {
+async fn an_operator_stop_that_arrives_while_the_target_is_read_is_honored() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let cluster = FeedCluster::start().await;
-    let (target, began) = (ScriptedTarget::accepting_all_changes(slots(3)), Arc::new(Notify::new()));
+    let cluster = MockReplicaCluster::start().await;
+    let (target, began) = (ScriptedTarget::accepting_all_changes(slots_state(3)), Arc::new(Notify::new()));
     let plan = fresh_plan();
     cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
     let read_duration = Duration::from_millis(1_500);
-    let mut agent = start_with(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), |_| {
-        SlowTarget { target: target.clone(), read_started: Arc::clone(&began), read_duration }
-    });
+    let mut agent =
+        start_with_actuator(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), |_| {
+            SlowTarget { target: target.clone(), read_started: Arc::clone(&began), read_duration }
+        });
     began.notified().await;
     cluster.publish_head(&fresh_head(9, Mode::Hold, &plan));
     let idle = |event: &AgentEvent| {
@@ -194,13 +197,13 @@ async fn a_notification_is_sent_without_reading_the_target() {
         ..fresh_plan()
     };
     // If the agent did read the target, this state would make it refuse the plan.
-    let takes = ScriptedTarget::new(slots(3), |_, _| Some(slots(3)));
-    let refuses = ScriptedTarget::new(slots(3), |_, _| None);
+    let takes = ScriptedTarget::new(slots_state(3), |_, _| Some(slots_state(3)));
+    let refuses = ScriptedTarget::new(slots_state(3), |_, _| None);
     let refused = ReceiptOutcome::Refused { why: Refusal::TargetFailed };
     for (target, outcome, after) in
         [(takes, ReceiptOutcome::Applied {}, reported), (refuses, refused, DesiredState::Untold {})]
     {
-        let mut cluster = FeedCluster::start().await;
+        let mut cluster = MockReplicaCluster::start().await;
         cluster.publish(&notice, &fresh_head(8, Mode::Act, &notice));
         let directory = tempfile::tempdir().expect("a temporary directory");
         let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
@@ -219,8 +222,8 @@ async fn a_notification_is_sent_without_reading_the_target() {
 #[tokio::test]
 async fn a_partial_change_is_reported_as_partial() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = FeedCluster::start().await;
-    let mut target = ScriptedTarget::new(slots(3), |_, _| None);
+    let mut cluster = MockReplicaCluster::start().await;
+    let mut target = ScriptedTarget::new(slots_state(3), |_, _| None);
     target.error = || ActuatorError::Halfway {
         done: 1,
         of: 2,
@@ -231,7 +234,7 @@ async fn a_partial_change_is_reported_as_partial() {
     let mut agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
     let receipt = cluster.next_receipt().await;
     assert_eq!(receipt.outcome, ReceiptOutcome::Partial {});
-    assert_eq!((receipt.before, receipt.after), (slots(3), slots(3)));
+    assert_eq!((receipt.before, receipt.after), (slots_state(3), slots_state(3)));
     let failed = |event: &AgentEvent| {
         let AgentEvent::TargetFailed { error, .. } = event else { return None };
         Some(error.clone())
@@ -248,8 +251,8 @@ async fn a_partial_change_is_reported_as_partial() {
 #[tokio::test]
 async fn receipts_dropped_from_a_full_outbox_are_counted() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = FeedCluster::start().await;
-    let (target, plan) = (ScriptedTarget::accepting_all_changes(slots(3)), fresh_plan());
+    let mut cluster = MockReplicaCluster::start().await;
+    let (target, plan) = (ScriptedTarget::accepting_all_changes(slots_state(3)), fresh_plan());
     let older = Plan { seq: CycleNumber::new(36), ..plan.clone() };
     {
         let (file, mut state) =
@@ -258,8 +261,8 @@ async fn receipts_dropped_from_a_full_outbox_are_counted() {
         for _ in 0..64 {
             let account = ReceiptDetails {
                 outcome: ReceiptOutcome::Noop {},
-                before: slots(3),
-                after: slots(3),
+                before: slots_state(3),
+                after: slots_state(3),
                 at: wall_clock(),
             };
             let progress = PlanProgress::Done { outcome: ReceiptOutcome::Noop {} };
@@ -282,7 +285,7 @@ async fn receipts_dropped_from_a_full_outbox_are_counted() {
 #[tokio::test]
 async fn lying_stalling_and_unreachable_replicas_are_tolerated() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = FeedCluster::start().await;
+    let mut cluster = MockReplicaCluster::start().await;
     let plan = fresh_plan();
     let forged = Head { number: quorate_types::HeadNumber::new(99), ..fresh_head(99, Mode::Hold, &plan) };
     let forged = fixtures::signed_envelope(
@@ -298,7 +301,7 @@ async fn lying_stalling_and_unreachable_replicas_are_tolerated() {
     let (missing, server) = serve(Router::new()).await;
     server.abort();
     let asked = [vec![liar, stalling, missing], cluster.addresses[..2].to_vec()].concat();
-    let target = ScriptedTarget::accepting_all_changes(slots(3));
+    let target = ScriptedTarget::accepting_all_changes(slots_state(3));
     // Without a new head, a round ends after a third of this `stale_after`.
     let mut agent = start(settings(&asked, directory.path(), Millis::from_secs(3)), &target);
     let uncertified = |event: &AgentEvent| {
@@ -341,8 +344,8 @@ async fn the_agent_follows_the_signed_root_that_enough_replicas_serve() {
 #[tokio::test]
 async fn one_replica_is_not_enough_and_stale_heads_roll_the_plan_back() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = FeedCluster::start().await;
-    let target = ScriptedTarget::accepting_all_changes(slots(3));
+    let mut cluster = MockReplicaCluster::start().await;
+    let target = ScriptedTarget::accepting_all_changes(slots_state(3));
     let plan = fresh_plan();
     cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
     let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
@@ -362,7 +365,7 @@ async fn one_replica_is_not_enough_and_stale_heads_roll_the_plan_back() {
             None
         }
     };
-    assert_eq!(agent.wait_for(taken_back).await, slots(3));
+    assert_eq!(agent.wait_for(taken_back).await, slots_state(3));
     agent.stop().await;
 
     // Once the cluster is back and publishes a new head, the plan is applied again.
@@ -372,7 +375,7 @@ async fn one_replica_is_not_enough_and_stale_heads_roll_the_plan_back() {
     while last.outcome != (ReceiptOutcome::Applied {}) || last.counter < 3 {
         last = cluster.next_receipt().await;
     }
-    assert_eq!(target.state(), slots(6));
+    assert_eq!(target.state(), slots_state(6));
     agent.stop().await;
     let first = PlanAttempt::FIRST;
     let changes = target.changes.lock().expect("the lock is not poisoned");
@@ -385,8 +388,8 @@ async fn one_replica_is_not_enough_and_stale_heads_roll_the_plan_back() {
 #[tokio::test]
 async fn an_external_change_is_reported_and_not_undone() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = FeedCluster::start().await;
-    let target = ScriptedTarget::accepting_all_changes(slots(3));
+    let mut cluster = MockReplicaCluster::start().await;
+    let target = ScriptedTarget::accepting_all_changes(slots_state(3));
     // The target is read once per `stale_after`. That is short here, so the plan must not roll back on stale
     // heads.
     let plan = Plan { on_stale: OnStale::Hold, ..fresh_plan() };
@@ -401,20 +404,20 @@ async fn an_external_change_is_reported_and_not_undone() {
         cluster.publish_head(&heads.next().expect("the iterator is infinite"));
     };
     assert_eq!(receipt(1).await.outcome, ReceiptOutcome::Applied {});
-    *target.state.lock().expect("the lock is not poisoned") = slots(9);
+    *target.state.lock().expect("the lock is not poisoned") = slots_state(9);
     let receipt = receipt(2).await;
     assert_eq!(receipt.outcome, ReceiptOutcome::Reverted {});
-    assert_eq!((receipt.before, receipt.after), (slots(6), slots(9)));
+    assert_eq!((receipt.before, receipt.after), (slots_state(6), slots_state(9)));
     agent.stop().await;
-    assert_eq!(target.state(), slots(9));
+    assert_eq!(target.state(), slots_state(9));
 }
 
 #[tokio::test]
 async fn a_target_in_an_unexpected_state_gets_the_certified_rollback() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = FeedCluster::start().await;
-    let target = ScriptedTarget::new(slots(3), |wanted, aim| match aim {
-        ApplyGoal::Desired => Some(slots(5)),
+    let mut cluster = MockReplicaCluster::start().await;
+    let target = ScriptedTarget::new(slots_state(3), |wanted, aim| match aim {
+        ApplyGoal::Desired => Some(slots_state(5)),
         ApplyGoal::Rollback | ApplyGoal::Revert => Some(wanted),
     });
     let plan = fresh_plan();
@@ -422,23 +425,23 @@ async fn a_target_in_an_unexpected_state_gets_the_certified_rollback() {
     let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
     let receipt = cluster.next_receipt().await;
     assert_eq!(receipt.outcome, ReceiptOutcome::Reverted {});
-    assert_eq!((receipt.before, receipt.after), (slots(3), slots(3)));
+    assert_eq!((receipt.before, receipt.after), (slots_state(3), slots_state(3)));
     agent.stop().await;
 }
 
 #[tokio::test]
 async fn receipts_show_the_actual_state_when_a_change_or_rollback_fails() {
-    let stubborn = ScriptedTarget::new(slots(3), |_, _| None);
-    let broken = ScriptedTarget::new(slots(3), |_, _| Some(slots(5)));
-    for (target, after) in [(stubborn, slots(3)), (broken, slots(5))] {
+    let stubborn = ScriptedTarget::new(slots_state(3), |_, _| None);
+    let broken = ScriptedTarget::new(slots_state(3), |_, _| Some(slots_state(5)));
+    for (target, after) in [(stubborn, slots_state(3)), (broken, slots_state(5))] {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let mut cluster = FeedCluster::start().await;
+        let mut cluster = MockReplicaCluster::start().await;
         let plan = fresh_plan();
         cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
         let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
         let receipt = cluster.next_receipt().await;
         assert_eq!(receipt.outcome, ReceiptOutcome::Refused { why: Refusal::TargetFailed });
-        assert_eq!((receipt.before, receipt.after), (after.min(slots(3)), after));
+        assert_eq!((receipt.before, receipt.after), (after.min(slots_state(3)), after));
         agent.stop().await;
     }
 }
@@ -446,19 +449,19 @@ async fn receipts_show_the_actual_state_when_a_change_or_rollback_fails() {
 #[tokio::test]
 async fn an_agent_killed_while_applying_recovers_by_reading_the_target() {
     let cases = [
-        (slots(6), ReceiptOutcome::Applied {}, slots(6)),
-        (slots(3), ReceiptOutcome::Applied {}, slots(6)),
-        (slots(4), ReceiptOutcome::Refused { why: Refusal::Precondition }, slots(4)),
+        (slots_state(6), ReceiptOutcome::Applied {}, slots_state(6)),
+        (slots_state(3), ReceiptOutcome::Applied {}, slots_state(6)),
+        (slots_state(4), ReceiptOutcome::Refused { why: Refusal::Precondition }, slots_state(4)),
     ];
     for (found, outcome, after) in cases {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let mut cluster = FeedCluster::start().await;
+        let mut cluster = MockReplicaCluster::start().await;
         let plan = fresh_plan();
         {
             let state_directory = directory.path().join("state");
             let (file, mut state) =
                 StateFile::open(&state_directory, &verified_root(), &target()).expect("it is new");
-            state.start_applying(certified_plan(&plan), slots(3), ApplyGoal::Desired);
+            state.start_applying(certified_plan(&plan), slots_state(3), ApplyGoal::Desired);
             file.save(&state).expect("the directory is writable");
         }
         let target = ScriptedTarget::accepting_all_changes(found);
@@ -466,7 +469,7 @@ async fn an_agent_killed_while_applying_recovers_by_reading_the_target() {
         cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
         let receipt = cluster.next_receipt().await;
         assert_eq!((receipt.outcome, receipt.after), (outcome, after), "found {found:?}");
-        assert_eq!((receipt.before, receipt.counter), (slots(3), 1));
+        assert_eq!((receipt.before, receipt.counter), (slots_state(3), 1));
         agent.stop().await;
     }
 }
@@ -474,13 +477,13 @@ async fn an_agent_killed_while_applying_recovers_by_reading_the_target() {
 #[tokio::test]
 async fn two_plans_with_the_same_number_stop_the_agent_until_an_operator_clears_it() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = FeedCluster::start().await;
-    let target = ScriptedTarget::accepting_all_changes(slots(3));
+    let mut cluster = MockReplicaCluster::start().await;
+    let target = ScriptedTarget::accepting_all_changes(slots_state(3));
     let plan = fresh_plan();
     cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
     let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
     assert_eq!(cluster.next_receipt().await.outcome, ReceiptOutcome::Applied {});
-    let other = Plan { desired: slots(7), ..plan.clone() };
+    let other = Plan { desired: slots_state(7), ..plan.clone() };
     let contradicting = fresh_head(9, Mode::Act, &other);
     cluster.publish(&other, &contradicting);
     let proof = Equivocation {
@@ -490,7 +493,11 @@ async fn two_plans_with_the_same_number_stop_the_agent_until_an_operator_clears_
     expect_stop_on_contradiction(agent, &proof).await;
     let receipt = cluster.receipt_with_counter(2).await;
     assert_eq!(receipt.outcome, ReceiptOutcome::Refused { why: Refusal::Contradiction });
-    assert_eq!((receipt.before, receipt.after), (slots(6), slots(6)), "the target is left as it is");
+    assert_eq!(
+        (receipt.before, receipt.after),
+        (slots_state(6), slots_state(6)),
+        "the target is left as it is"
+    );
     for (number, envelope) in [(1, &proof.kept), (2, &proof.other)] {
         let name = format!("contradiction-{}-{number}.json", proof.digest());
         let kept = std::fs::read(directory.path().join("state").join(name)).expect("the file was saved");
@@ -498,14 +505,15 @@ async fn two_plans_with_the_same_number_stop_the_agent_until_an_operator_clears_
     }
 
     // A restart does not help: the agent ignores plans with the same number and with later numbers.
-    let later = Plan { seq: CycleNumber::new(38), preconditions: Preconditions { state: slots(6) }, ..other };
+    let later =
+        Plan { seq: CycleNumber::new(38), preconditions: Preconditions { state: slots_state(6) }, ..other };
     cluster.publish(&later, &fresh_head(10, Mode::Act, &later));
     expect_stop_on_contradiction(
         start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target),
         &proof,
     )
     .await;
-    assert_eq!(target.state(), slots(6));
+    assert_eq!(target.state(), slots_state(6));
 
     // After an operator clears the contradiction, the agent continues with later plans.
     {
@@ -517,7 +525,7 @@ async fn two_plans_with_the_same_number_stop_the_agent_until_an_operator_clears_
     let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
     let receipt = cluster.receipt_with_counter(3).await;
     assert_eq!((receipt.seq, receipt.outcome), (CycleNumber::new(38), ReceiptOutcome::Applied {}));
-    assert_eq!(target.state(), slots(7));
+    assert_eq!(target.state(), slots_state(7));
     agent.stop().await;
     cluster.kill();
 }
@@ -525,20 +533,20 @@ async fn two_plans_with_the_same_number_stop_the_agent_until_an_operator_clears_
 #[tokio::test]
 async fn two_heads_with_the_same_number_from_different_replicas_stop_the_agent() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let (one, other) = (FeedCluster::start().await, FeedCluster::start().await);
+    let (one, other) = (MockReplicaCluster::start().await, MockReplicaCluster::start().await);
     let plan = fresh_plan();
     let (acting, holding) = (fresh_head(8, Mode::Act, &plan), fresh_head(8, Mode::Hold, &plan));
     one.publish(&plan, &acting);
     other.publish(&plan, &holding);
     // Both replicas must respond, and each serves a different head.
     let addresses = [one.addresses[0].clone(), other.addresses[0].clone()];
-    let target = ScriptedTarget::accepting_all_changes(slots(3));
+    let target = ScriptedTarget::accepting_all_changes(slots_state(3));
     let agent = start(settings(&addresses, directory.path(), LONG_STALE_AFTER), &target);
     let AgentUnderTest { mut events, stop: _stop, task } = agent;
     while !matches!(events.recv().await, Some(AgentEvent::Equivocation { .. })) {}
     let ended = task.await.expect("it does not panic");
     assert!(matches!(ended, Err(AgentError::Equivocation { .. })), "{ended:?}");
-    assert_eq!(target.state(), slots(3), "no plan was applied");
+    assert_eq!(target.state(), slots_state(3), "no plan was applied");
     let opened = StateFile::open(&directory.path().join("state"), &verified_root(), &self::target());
     let (_file, state) = opened.expect("the agent has ended");
     let kept = state.equivocation().expect("it is durable");
@@ -556,8 +564,8 @@ async fn a_day_of_clock_skew_is_reported_and_blocks_new_plans_until_it_is_fixed(
     let shifts: [fn(UnixMillis) -> UnixMillis; 2] = [|now| now.plus(DAY), |now| now.minus(DAY)];
     for shift in shifts {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let mut cluster = FeedCluster::start().await;
-        let target = ScriptedTarget::accepting_all_changes(slots(3));
+        let mut cluster = MockReplicaCluster::start().await;
+        let target = ScriptedTarget::accepting_all_changes(slots_state(3));
         let plan = fresh_plan();
         cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
         let mut agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
@@ -569,8 +577,8 @@ async fn a_day_of_clock_skew_is_reported_and_blocks_new_plans_until_it_is_fixed(
             issued_at: now,
             not_before: now,
             expires_at: now.plus(Millis::from_secs(900)),
-            preconditions: Preconditions { state: slots(6) },
-            desired: slots(7),
+            preconditions: Preconditions { state: slots_state(6) },
+            desired: slots_state(7),
             ..plan
         };
         cluster.publish(&next, &Head { time: now, ..fresh_head(9, Mode::Act, &next) });
@@ -579,7 +587,11 @@ async fn a_day_of_clock_skew_is_reported_and_blocks_new_plans_until_it_is_fixed(
                 .then_some(())
         };
         agent.wait_for(clock_fault).await;
-        assert_eq!(target.state(), slots(6), "the applied plan stays in effect, and no new plan is applied");
+        assert_eq!(
+            target.state(),
+            slots_state(6),
+            "the applied plan stays in effect, and no new plan is applied"
+        );
 
         let now = wall_clock();
         let last = Plan { seq: CycleNumber::new(39), issued_at: now, not_before: now, ..next };
@@ -587,7 +599,7 @@ async fn a_day_of_clock_skew_is_reported_and_blocks_new_plans_until_it_is_fixed(
         cluster.publish(&last, &fresh_head(10, Mode::Act, &last));
         let receipt = cluster.receipt_with_counter(2).await;
         assert_eq!((receipt.seq, receipt.outcome), (CycleNumber::new(39), ReceiptOutcome::Applied {}));
-        assert_eq!(target.state(), slots(7));
+        assert_eq!(target.state(), slots_state(7));
         agent.stop().await;
     }
 }
@@ -595,8 +607,8 @@ async fn a_day_of_clock_skew_is_reported_and_blocks_new_plans_until_it_is_fixed(
 #[tokio::test]
 async fn a_plan_with_on_stale_hold_stays_in_effect_during_and_after_stale_heads() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = FeedCluster::start().await;
-    let target = ScriptedTarget::accepting_all_changes(slots(3));
+    let mut cluster = MockReplicaCluster::start().await;
+    let target = ScriptedTarget::accepting_all_changes(slots_state(3));
     let plan = Plan { on_stale: OnStale::Hold, ..fresh_plan() };
     cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
     let mut agent = start(settings(&cluster.addresses, directory.path(), Millis::from_secs(1)), &target);
@@ -606,10 +618,10 @@ async fn a_plan_with_on_stale_hold_stays_in_effect_during_and_after_stale_heads(
         }
     };
     agent.wait_for(idle(IdleReason::Stale)).await;
-    assert_eq!(target.state(), slots(6));
+    assert_eq!(target.state(), slots_state(6));
     cluster.publish(&plan, &fresh_head(9, Mode::Act, &plan));
     agent.wait_for(idle(IdleReason::UpToDate)).await;
-    assert_eq!(target.state(), slots(6));
+    assert_eq!(target.state(), slots_state(6));
     assert_eq!(cluster.next_receipt().await.outcome, ReceiptOutcome::Applied {});
     agent.stop().await;
 }
@@ -617,8 +629,8 @@ async fn a_plan_with_on_stale_hold_stays_in_effect_during_and_after_stale_heads(
 #[tokio::test]
 async fn a_partitioned_agent_does_not_change_a_stopped_target() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = FeedCluster::start().await;
-    let target = ScriptedTarget::accepting_all_changes(slots(3));
+    let mut cluster = MockReplicaCluster::start().await;
+    let target = ScriptedTarget::accepting_all_changes(slots_state(3));
     let plan = fresh_plan();
     cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
     let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
@@ -640,15 +652,15 @@ async fn a_partitioned_agent_does_not_change_a_stopped_target() {
         (is_held || matches!(event, AgentEvent::TakenBack { .. })).then_some(is_held)
     };
     assert!(agent.wait_for(on_hold).await);
-    assert_eq!(target.state(), slots(6));
+    assert_eq!(target.state(), slots_state(6));
     agent.stop().await;
 }
 
 #[tokio::test]
-async fn receipts_that_an_older_key_signed_reach_the_quorum_under_the_agents_new_key() {
+async fn unsent_receipts_signed_with_an_old_key_are_sent_with_the_agents_new_key() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = FeedCluster::start().await;
-    let (target, plan) = (ScriptedTarget::accepting_all_changes(slots(3)), fresh_plan());
+    let mut cluster = MockReplicaCluster::start().await;
+    let (target, plan) = (ScriptedTarget::accepting_all_changes(slots_state(3)), fresh_plan());
     let older = Plan { seq: CycleNumber::new(36), ..plan.clone() };
     {
         let state_directory = directory.path().join("state");
@@ -656,8 +668,8 @@ async fn receipts_that_an_older_key_signed_reach_the_quorum_under_the_agents_new
             StateFile::open(&state_directory, &verified_root(), &self::target()).expect("it is new");
         let account = ReceiptDetails {
             outcome: ReceiptOutcome::Noop {},
-            before: slots(3),
-            after: slots(3),
+            before: slots_state(3),
+            after: slots_state(3),
             at: wall_clock(),
         };
         let progress = PlanProgress::Done { outcome: ReceiptOutcome::Noop {} };
@@ -675,10 +687,10 @@ async fn receipts_that_an_older_key_signed_reach_the_quorum_under_the_agents_new
 }
 
 #[tokio::test]
-async fn a_partitioned_agent_never_undoes_a_later_change() {
+async fn a_partitioned_agent_never_undoes_another_agents_later_change() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = FeedCluster::start().await;
-    let target = ScriptedTarget::accepting_all_changes(slots(3));
+    let mut cluster = MockReplicaCluster::start().await;
+    let target = ScriptedTarget::accepting_all_changes(slots_state(3));
     let plan = fresh_plan();
     cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
     let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
@@ -686,7 +698,7 @@ async fn a_partitioned_agent_never_undoes_a_later_change() {
     agent.stop().await;
 
     // Meanwhile another agent, which can reach the quorum, has applied a newer plan.
-    *target.state.lock().expect("the lock is not poisoned") = slots(9);
+    *target.state.lock().expect("the lock is not poisoned") = slots_state(9);
     cluster.publish_head(&Head {
         time: wall_clock().minus(LONG_STALE_AFTER),
         ..fresh_head(9, Mode::Act, &plan)
@@ -694,6 +706,6 @@ async fn a_partitioned_agent_never_undoes_a_later_change() {
     let agent = start(settings(&cluster.addresses, directory.path(), Millis::from_secs(1)), &target);
     let receipt = cluster.receipt_with_counter(2).await;
     assert_eq!(receipt.outcome, ReceiptOutcome::Refused { why: Refusal::Precondition });
-    assert_eq!((receipt.after, target.state()), (slots(9), slots(9)));
+    assert_eq!((receipt.after, target.state()), (slots_state(9), slots_state(9)));
     agent.stop().await;
 }

@@ -41,7 +41,7 @@ impl<A: Actuator> TargetWorker<A> {
         // The receipt includes the target's state, so it is not created until the target can be read.
         let state = match observed {
             Some(state) => state,
-            None => match self.read(&plan, Priority::Normal).await? {
+            None => match self.read_target_state(&plan, Priority::Normal).await? {
                 Some(state) => state,
                 None => return Ok(()),
             },
@@ -60,7 +60,7 @@ impl<A: Actuator> TargetWorker<A> {
         before: DesiredState,
         aim: ApplyGoal,
     ) -> Result<(), AgentError> {
-        let (seq, state) = (plan.document().seq, aim.state_in(plan.document()));
+        let (seq, state) = (plan.document().seq, aim.target_state_for(plan.document()));
         self.state.start_applying(plan.clone(), before, aim);
         self.save().await?;
         let attempt = self.state.plan().map_or(PlanAttempt::FIRST, |mark| mark.attempt);
@@ -92,10 +92,10 @@ impl<A: Actuator> TargetWorker<A> {
         let Some(mark) = self.state.plan() else { return Ok(()) };
         let PlanProgress::Applying { before, aim } = mark.progress else { return Ok(()) };
         let plan = mark.plan.clone();
-        let Some(after) = self.read(&plan, Priority::Normal).await? else { return Ok(()) };
+        let Some(after) = self.read_target_state(&plan, Priority::Normal).await? else { return Ok(()) };
         let seq = plan.document().seq;
         self.emit(AgentEvent::ReadBack { seq, state: after }).await?;
-        match (ReadBackResult::classify(before, aim.state_in(plan.document()), after), aim) {
+        match (ReadBackResult::classify(before, aim.target_state_for(plan.document()), after), aim) {
             (ReadBackResult::Reached, ApplyGoal::Desired) => {
                 self.finish_plan(plan, ReceiptOutcome::Applied {}, before, after).await
             }
@@ -209,7 +209,7 @@ impl<A: Actuator> TargetWorker<A> {
         self.changed_at = wall_clock();
         let every = self.context.observation_interval(&self.rounds.borrow());
         self.next_routine_read = Some(Instant::now() + Duration::from_millis(every.as_millis()));
-        self.report(TargetReadResult::Served, self.changed_at);
+        self.report_observed_state(TargetReadResult::Served, self.changed_at);
         let account = ReceiptDetails { outcome, before, after, at: self.changed_at };
         let lost_before = self.state.lost_receipts();
         let receipt = self.state.record_outcome(plan, progress, account, &self.context.key).clone();

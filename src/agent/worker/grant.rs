@@ -9,7 +9,7 @@ use quorate_types::Digest;
 
 /// The basis on which a worker is authorized to serve its target.
 #[derive(Clone, Debug)]
-pub(crate) enum Grant {
+pub(crate) enum TargetAuthorization {
     /// The agent's operator specified the target explicitly. The agent saves the first owner that the
     /// replicas report for the target, and accepts only that owner from then on.
     OneTarget { owners: Option<BTreeSet<String>> },
@@ -37,7 +37,7 @@ pub(super) enum WorkerPermission {
 impl<A: Actuator> TargetWorker<A> {
     pub(super) async fn check_permission(&mut self) -> Result<WorkerPermission, AgentError> {
         let shard = self.rounds.borrow().shard_of(&self.trust.target).cloned();
-        let is_of_fleet = !matches!(self.grant, Grant::OneTarget { .. });
+        let is_of_fleet = !matches!(self.grant, TargetAuthorization::OneTarget { .. });
         let Some(shard) = shard else {
             if is_of_fleet {
                 self.emit_idle(IdleReason::Removed).await?;
@@ -50,9 +50,9 @@ impl<A: Actuator> TargetWorker<A> {
         }
         let (entry, key) = (shard.roster.entry(&self.trust.target), self.context.key.public().id());
         Ok(match (&mut self.grant, entry) {
-            (Grant::OneTarget { .. }, None) => WorkerPermission::Act,
-            (Grant::ByName, None) if shard.roster.is_unsupported => WorkerPermission::Act,
-            (Grant::OneTarget { owners }, Some(entry)) => {
+            (TargetAuthorization::OneTarget { .. }, None) => WorkerPermission::Act,
+            (TargetAuthorization::ByName, None) if shard.roster.is_unsupported => WorkerPermission::Act,
+            (TargetAuthorization::OneTarget { owners }, Some(entry)) => {
                 if owners.is_none() {
                     self.context.paths.save_owners(owners.insert([entry.owner.clone()].into()))?;
                 }
@@ -69,7 +69,7 @@ impl<A: Actuator> TargetWorker<A> {
                 }
                 WorkerPermission::Wait
             }
-            (Grant::ByRoster { owners, labels }, Some(entry))
+            (TargetAuthorization::ByRoster { owners, labels }, Some(entry))
                 if check_entitlement(entry, Some(key), owners).is_ok()
                     && *labels == Digest::of_value(&entry.labels) =>
             {
@@ -77,8 +77,12 @@ impl<A: Actuator> TargetWorker<A> {
             }
             // Before rules version 3, a roster can be ahead of the head. Wait for the head that shows the
             // removal.
-            (Grant::ByRoster { .. } | Grant::ByName, None) => WorkerPermission::Wait,
-            (Grant::ByRoster { .. } | Grant::ByName, Some(_)) => WorkerPermission::Exit,
+            (TargetAuthorization::ByRoster { .. } | TargetAuthorization::ByName, None) => {
+                WorkerPermission::Wait
+            }
+            (TargetAuthorization::ByRoster { .. } | TargetAuthorization::ByName, Some(_)) => {
+                WorkerPermission::Exit
+            }
         })
     }
 }

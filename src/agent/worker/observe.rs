@@ -24,16 +24,16 @@ use quorate_documents::{
     receipt::ReceiptOutcome,
     state_report::{TargetObservation, TargetReadResult},
 };
-use quorate_execute::agent::{IdleReason, entry_of};
+use quorate_execute::agent::{IdleReason, find_head_entry};
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{CycleNumber, Digest, Millis, Quantity, UnixMillis};
 
 impl<A: Actuator> TargetWorker<A> {
     /// Passes an observed target state to the task that sends state reports, if the replicas accept such
     /// reports.
-    pub(super) fn report(&self, found: TargetReadResult, at: UnixMillis) {
+    pub(super) fn report_observed_state(&self, found: TargetReadResult, at: UnixMillis) {
         let target = &self.trust.target;
-        let entry = self.head.as_ref().and_then(|head| entry_of(head.document(), target));
+        let entry = self.head.as_ref().and_then(|head| find_head_entry(head.document(), target));
         let is_listed =
             self.rounds.borrow().shard_of(target).is_some_and(|shard| shard.roster.entry(target).is_some());
         if let Some(entry) = entry.filter(|_| is_listed) {
@@ -74,11 +74,11 @@ impl<A: Actuator> TargetWorker<A> {
         };
         if !probe.desired.is_lasting() {
             self.next_routine_read = Some(due(wall_clock()));
-            self.report(TargetReadResult::Served, wall_clock());
+            self.report_observed_state(TargetReadResult::Served, wall_clock());
             return Ok(());
         }
         let Some(attempt) = self.breaker.try_start() else { return Ok(()) };
-        let Some(read) = self.read_routinely(&probe, every).await else { return Ok(()) };
+        let Some(read) = self.read_rate_limited(&probe, every).await else { return Ok(()) };
         self.next_routine_read = Some(
             due(read.as_ref().map_or_else(|_| wall_clock(), |listed| listed.at))
                 .max(Instant::now() + MIN_POLL_INTERVAL),
@@ -86,18 +86,19 @@ impl<A: Actuator> TargetWorker<A> {
         let (state, at) = match read {
             Ok(ListedState { state, at }) => (state.filter(|_| at > self.changed_at), at),
             Err(error) => {
-                attempt.failed(&error, error.retry_after());
+                attempt.record_failure(&error, error.retry_after());
                 return self.handle_read_error(CycleNumber::ZERO, &error).await;
             }
         };
-        attempt.succeeded();
+        attempt.record_success();
         let Some(state) = state else { return Ok(()) };
         match in_force.filter(|(_, resting)| *resting != state) {
-            None => self.report(TargetReadResult::State(state), at),
+            None => self.report_observed_state(TargetReadResult::State(state), at),
             Some((plan, resting)) => {
                 // Read the target again: a cached list can predate the plan, and a receipt must report the
                 // current state.
-                let Some(state) = self.read(&plan, Priority::Low).await?.filter(|state| *state != resting)
+                let Some(state) =
+                    self.read_target_state(&plan, Priority::Low).await?.filter(|state| *state != resting)
                 else {
                     return Ok(());
                 };
@@ -119,16 +120,16 @@ impl<A: Actuator> TargetWorker<A> {
 
     /// Reads the target within the engine's rate limit. Returns `None` if a new plan or a shutdown interrupts
     /// the read.
-    async fn read_routinely(
+    async fn read_rate_limited(
         &self,
         probe: &Plan,
         max_age: Millis,
     ) -> Option<Result<ListedState, ActuatorError>> {
-        self.unless_interrupted(Box::pin(async {
+        self.run_unless_interrupted(Box::pin(async {
             if let Some(listed) = self.actuator.observe(probe, &self.engine, max_age).await {
                 return listed;
             }
-            let _turn = self.engine.acquire_for_routine_read().await;
+            let _turn = self.engine.acquire_for_periodic_read().await;
             let at = wall_clock();
             self.actuator.read(probe).await.map(|state| ListedState { state: Some(state), at })
         }))

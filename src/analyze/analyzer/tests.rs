@@ -50,7 +50,7 @@ fn genesis(conditions: &[Condition]) -> Genesis {
     }
 }
 
-fn threshold(side: ThresholdSide, enter: i64, leave: i64, hold_secs: u64) -> Condition {
+fn threshold_condition(side: ThresholdSide, enter: i64, leave: i64, hold_secs: u64) -> Condition {
     Condition::Threshold {
         side,
         enter: Quantity::from_i64(enter),
@@ -155,7 +155,7 @@ fn a_symptom_starts_at_the_enter_threshold_and_ends_at_the_leave_threshold() {
     assert_findings(vec![
         (
             "the symptom starts at `enter`, stays active between the bounds and ends at `leave`",
-            threshold(ThresholdSide::Above, 20, 5, 0),
+            threshold_condition(ThresholdSide::Above, 20, 5, 0),
             [19, 20, 6, 5, 19, 21].map(exact_reading).to_vec(),
             vec![
                 None,
@@ -168,7 +168,7 @@ fn a_symptom_starts_at_the_enter_threshold_and_ends_at_the_leave_threshold() {
         ),
         (
             "below works the other way round",
-            threshold(ThresholdSide::Below, 5, 20, 0),
+            threshold_condition(ThresholdSide::Below, 5, 20, 0),
             [6, 5, 19, 20, 6].map(exact_reading).to_vec(),
             vec![
                 None,
@@ -180,19 +180,19 @@ fn a_symptom_starts_at_the_enter_threshold_and_ends_at_the_leave_threshold() {
         ),
         (
             "without hysteresis a value at the threshold keeps the symptom active",
-            threshold(ThresholdSide::Above, 20, 20, 0),
+            threshold_condition(ThresholdSide::Above, 20, 20, 0),
             [20, 20, 19].map(exact_reading).to_vec(),
             vec![symptom_since(Symptom::Threshold, 100), symptom_since(Symptom::Threshold, 100), None],
         ),
         (
             "the hold time runs from the close of the first window",
-            threshold(ThresholdSide::Above, 20, 5, 20),
+            threshold_condition(ThresholdSide::Above, 20, 5, 20),
             [25, 25, 25, 25].map(exact_reading).to_vec(),
             vec![None, None, symptom_since(Symptom::Threshold, 100), symptom_since(Symptom::Threshold, 100)],
         ),
         (
             "an interruption restarts the hold time",
-            threshold(ThresholdSide::Above, 20, 5, 20),
+            threshold_condition(ThresholdSide::Above, 20, 5, 20),
             [25, 25, 4, 25, 25, 25].map(exact_reading).to_vec(),
             vec![None, None, None, None, None, symptom_since(Symptom::Threshold, 103)],
         ),
@@ -204,13 +204,13 @@ fn an_interval_that_straddles_the_threshold_is_reported_as_disputed() {
     assert_findings(vec![
         (
             "an interval across the threshold is disputed regardless of its median",
-            threshold(ThresholdSide::Above, 20, 5, 0),
+            threshold_condition(ThresholdSide::Above, 20, 5, 0),
             vec![interval_reading(19, 19, 21), interval_reading(19, 20, 20), exact_reading(4)],
             vec![symptom_since(Symptom::Disputed, 100), symptom_since(Symptom::Disputed, 101), None],
         ),
         (
             "an interval across `leave` is disputed and does not end the symptom",
-            threshold(ThresholdSide::Above, 20, 5, 0),
+            threshold_condition(ThresholdSide::Above, 20, 5, 0),
             vec![
                 exact_reading(30),
                 interval_reading(4, 10, 30),
@@ -226,13 +226,13 @@ fn an_interval_that_straddles_the_threshold_is_reported_as_disputed() {
         ),
         (
             "an interval that is past the threshold as a whole is not a dispute",
-            threshold(ThresholdSide::Above, 20, 5, 0),
+            threshold_condition(ThresholdSide::Above, 20, 5, 0),
             vec![interval_reading(20, 30, 400)],
             vec![symptom_since(Symptom::Threshold, 100)],
         ),
         (
             "nothing is disputed before its hold time has passed",
-            threshold(ThresholdSide::Above, 20, 5, 10),
+            threshold_condition(ThresholdSide::Above, 20, 5, 10),
             vec![interval_reading(3, 3, 90), interval_reading(3, 3, 90)],
             vec![None, None],
         ),
@@ -240,11 +240,11 @@ fn an_interval_that_straddles_the_threshold_is_reported_as_disputed() {
 }
 
 #[test]
-fn a_threshold_symptom_stays_active_on_held_values_and_ends_without_samples() {
+fn a_threshold_symptom_stays_active_on_repeated_values_and_ends_without_samples() {
     assert_findings(vec![
         (
             "silence ends a symptom",
-            threshold(ThresholdSide::Above, 20, 5, 10),
+            threshold_condition(ThresholdSide::Above, 20, 5, 10),
             vec![
                 exact_reading(25),
                 exact_reading(25),
@@ -262,7 +262,7 @@ fn a_threshold_symptom_stays_active_on_held_values_and_ends_without_samples() {
         ),
         (
             "a held value is not a new measurement, but keeps the symptom active",
-            threshold(ThresholdSide::Above, 20, 5, 10),
+            threshold_condition(ThresholdSide::Above, 20, 5, 10),
             vec![
                 exact_reading(25),
                 held_reading(25, 100),
@@ -280,7 +280,7 @@ fn a_threshold_symptom_stays_active_on_held_values_and_ends_without_samples() {
         ),
         (
             "a single outlying reading gives no finding, however long it is held",
-            threshold(ThresholdSide::Below, 5, 20, 10),
+            threshold_condition(ThresholdSide::Below, 5, 20, 10),
             vec![
                 exact_reading(500),
                 exact_reading(0),
@@ -292,7 +292,7 @@ fn a_threshold_symptom_stays_active_on_held_values_and_ends_without_samples() {
         ),
         (
             "a series that was never seen gives no finding",
-            threshold(ThresholdSide::Below, 5, 20, 0),
+            threshold_condition(ThresholdSide::Below, 5, 20, 0),
             vec![reading_without_samples(None, 0)],
             vec![None],
         ),
@@ -323,12 +323,12 @@ fn unknown_readings_are_unconfirmed_and_restart_a_running_hold_time() {
         Some((Symptom::Unconfirmed, agreed_time(106))),
         Some((Symptom::Threshold, agreed_time(102))),
     ];
-    assert_eq!(run_policy(threshold(ThresholdSide::Above, 20, 5, 10), &steps), expected);
+    assert_eq!(run_policy(threshold_condition(ThresholdSide::Above, 20, 5, 10), &steps), expected);
 }
 
 #[test]
-fn a_gap_is_one_finding_and_restarts_a_running_hold_time() {
-    let mut analyzer = Analyzer::new(&genesis(&[threshold(ThresholdSide::Above, 20, 5, 20)]));
+fn unreported_windows_produce_one_finding_and_restart_the_hold_time() {
+    let mut analyzer = Analyzer::new(&genesis(&[threshold_condition(ThresholdSide::Above, 20, 5, 20)]));
     let advance = |analyzer: &mut Analyzer, index| {
         let window = closed_window(index, Finality::Confirmed, vec![exact_reading(25)]);
         analyzer.advance(&window, agreed_time(index)).len()
@@ -341,7 +341,7 @@ fn a_gap_is_one_finding_and_restarts_a_running_hold_time() {
 }
 
 #[test]
-fn silence_is_absence_after_the_allowed_number_of_learned_intervals() {
+fn a_series_is_absent_after_missing_the_allowed_number_of_sample_intervals() {
     let condition = Condition::Absence { after_milli_intervals: 1500 };
     let since = |window| WindowIndex::new(window).close(WINDOW);
     // Each row has the last window with samples, the learned interval, and the expected finding in
@@ -427,7 +427,7 @@ fn an_absence_keeps_its_start_time_until_a_value_arrives() {
 }
 
 #[test]
-fn an_absence_finding_includes_the_allowed_silence() {
+fn an_absence_finding_includes_the_allowed_time_without_samples() {
     let mut analyzer = Analyzer::new(&genesis(&[Condition::Absence { after_milli_intervals: 1500 }]));
     let found = analyzer.advance(
         &closed_window(100, Finality::Confirmed, vec![reading_without_samples(Some(90), 10_000)]),
@@ -438,9 +438,11 @@ fn an_absence_finding_includes_the_allowed_silence() {
 }
 
 #[test]
-fn only_the_newest_finding_of_fresh_events_is_remembered() {
-    let mut genesis =
-        genesis(&[threshold(ThresholdSide::Above, 1, 0, 0), threshold(ThresholdSide::Above, 1, 0, 0)]);
+fn an_event_counter_remembers_only_its_newest_finding_from_new_samples() {
+    let mut genesis = genesis(&[
+        threshold_condition(ThresholdSide::Above, 1, 0, 0),
+        threshold_condition(ThresholdSide::Above, 1, 0, 0),
+    ]);
     genesis.policies[1].indicator.statistic = Statistic::Increase;
     let mut analyzer = Analyzer::new(&genesis);
     let held = IndicatorReading::Held { value: interval(2, 2, 2), since: agreed_time(103) };
@@ -471,9 +473,11 @@ fn only_the_newest_finding_of_fresh_events_is_remembered() {
 }
 
 #[test]
-fn the_state_round_trips_through_its_encoding() {
-    let conditions =
-        [threshold(ThresholdSide::Above, 20, 5, 30), Condition::Absence { after_milli_intervals: 1500 }];
+fn the_analyzer_state_round_trips_through_its_encoding() {
+    let conditions = [
+        threshold_condition(ThresholdSide::Above, 20, 5, 30),
+        Condition::Absence { after_milli_intervals: 1500 },
+    ];
     let mut analyzer = Analyzer::new(&genesis(&conditions));
     let window = closed_window(100, Finality::Confirmed, vec![exact_reading(25), exact_reading(1)]);
     let before = Digest::of_value(&analyzer);
@@ -507,8 +511,8 @@ fn any_condition() -> impl Strategy<Value = Condition> {
     let side = prop_oneof![Just(ThresholdSide::Above), Just(ThresholdSide::Below)];
     prop_oneof![
         (side, -5i64..40, -5i64..40, 0u64..40).prop_map(|(side, a, b, hold)| match side {
-            ThresholdSide::Above => threshold(side, a.max(b), a.min(b), hold),
-            ThresholdSide::Below => threshold(side, a.min(b), a.max(b), hold),
+            ThresholdSide::Above => threshold_condition(side, a.max(b), a.min(b), hold),
+            ThresholdSide::Below => threshold_condition(side, a.min(b), a.max(b), hold),
         }),
         any::<u32>().prop_map(|after_milli_intervals| Condition::Absence { after_milli_intervals }),
     ]
@@ -546,10 +550,10 @@ proptest! {
     }
 
     #[test]
-    fn findings_name_their_window_for_any_window_number_and_length(
+    fn a_finding_has_the_right_window_index_for_any_index_and_window_length(
         window in any::<u64>(), now in any::<u64>(), length in any::<u64>(), reading in any_reading(),
     ) {
-        let mut genesis = genesis(&[threshold(ThresholdSide::Above, 3, 1, 5), Condition::Absence { after_milli_intervals: u32::MAX }]);
+        let mut genesis = genesis(&[threshold_condition(ThresholdSide::Above, 3, 1, 5), Condition::Absence { after_milli_intervals: u32::MAX }]);
         genesis.parameters.window = Millis::new(length);
         let mut analyzer = Analyzer::new(&genesis);
         let mut findings = analyzer.advance(&closed_window_at(window, vec![reading, reading]), UnixMillis::new(now));

@@ -22,7 +22,7 @@ fn indicator(name: &str, statistic: Statistic) -> Indicator {
 }
 
 /// Returns a model that targets 50% utilization and drains a backlog within 20 s.
-fn model() -> Model {
+fn capacity_model() -> Model {
     Model {
         work: indicator("work", Statistic::Increase),
         completions: indicator("done", Statistic::Increase),
@@ -55,7 +55,7 @@ fn interval_reading(low: i64, median: i64, high: i64) -> IndicatorReading {
 }
 
 /// Returns readings for a window in which six jobs of 3 s each finished.
-fn workload(backlog: IndicatorReading) -> WorkloadReadings {
+fn workload_readings(backlog: IndicatorReading) -> WorkloadReadings {
     WorkloadReadings { work: exact_reading(18), completions: exact_reading(6), backlog }
 }
 
@@ -86,27 +86,27 @@ fn recommend(
 #[test]
 fn the_recommendation_covers_the_load_at_target_utilization_plus_the_backlog() {
     // Two jobs per second of 3 s each keep six slots busy, which is twelve slots at 50% utilization.
-    let mut capacity = primed_detector(&model());
+    let mut capacity = primed_detector(&capacity_model());
     assert_eq!(
-        recommend(&mut capacity, 1, exact_reading(20), workload(exact_reading(0))),
+        recommend(&mut capacity, 1, exact_reading(20), workload_readings(exact_reading(0))),
         Some([12, 12, 12])
     );
     // Draining forty jobs of 3 s each within 20 s takes six more slots.
     assert_eq!(
-        recommend(&mut capacity, 2, exact_reading(20), workload(exact_reading(40))),
+        recommend(&mut capacity, 2, exact_reading(20), workload_readings(exact_reading(40))),
         Some([18, 18, 18])
     );
     // A fraction of a slot is rounded up.
-    let mut capacity = primed_detector(&model());
+    let mut capacity = primed_detector(&capacity_model());
     assert_eq!(
-        recommend(&mut capacity, 1, exact_reading(20), workload(exact_reading(1))),
+        recommend(&mut capacity, 1, exact_reading(20), workload_readings(exact_reading(1))),
         Some([13, 13, 13])
     );
 }
 
 #[test]
 fn the_bounds_of_the_readings_determine_the_bounds_of_the_recommendation() {
-    let mut capacity = primed_detector(&model());
+    let mut capacity = primed_detector(&capacity_model());
     let side = WorkloadReadings {
         work: interval_reading(12, 18, 24),
         completions: interval_reading(4, 6, 8),
@@ -117,15 +117,16 @@ fn the_bounds_of_the_readings_determine_the_bounds_of_the_recommendation() {
 }
 
 #[test]
-fn a_partial_count_can_add_slots_but_never_removes_them() {
-    let mut capacity = primed_detector(&model());
+fn an_incomplete_arrival_count_can_add_slots_but_never_removes_them() {
+    let mut capacity = primed_detector(&capacity_model());
     let at_least_ten = IndicatorReading::Fresh(Interval::point(Quantity::from_i64(10)).without_upper_bound());
-    let [low, _, high] =
-        recommend(&mut capacity, 1, at_least_ten, workload(exact_reading(0))).expect("a bound is known");
+    let [low, _, high] = recommend(&mut capacity, 1, at_least_ten, workload_readings(exact_reading(0)))
+        .expect("a bound is known");
     assert_eq!(low, 6);
     assert!(high >= 1_000, "any number of jobs may be missing: {high}");
-    let later =
-        (2..6).map(|window| recommend(&mut capacity, window, exact_reading(10), workload(exact_reading(0))));
+    let later = (2..6).map(|window| {
+        recommend(&mut capacity, window, exact_reading(10), workload_readings(exact_reading(0)))
+    });
     assert_eq!(
         later.last(),
         Some(Some([6, 6, 6])),
@@ -134,8 +135,8 @@ fn a_partial_count_can_add_slots_but_never_removes_them() {
 }
 
 #[test]
-fn a_partial_count_removes_the_upper_bound_even_if_its_window_recommends_nothing() {
-    let mut capacity = primed_detector(&model());
+fn an_incomplete_arrival_count_leaves_the_next_recommendation_without_an_upper_bound() {
+    let mut capacity = primed_detector(&capacity_model());
     let idle =
         WorkloadReadings { work: exact_reading(0), completions: exact_reading(0), backlog: exact_reading(0) };
     let at_least_one = IndicatorReading::Fresh(Interval::point(Quantity::ONE).without_upper_bound());
@@ -143,17 +144,17 @@ fn a_partial_count_removes_the_upper_bound_even_if_its_window_recommends_nothing
     assert!(capacity.not_ready_reason().is_some());
     assert_eq!(recommend(&mut capacity, 2, at_least_one, idle), None);
     assert_eq!(
-        recommend(&mut capacity, 3, exact_reading(10), workload(exact_reading(0))),
+        recommend(&mut capacity, 3, exact_reading(10), workload_readings(exact_reading(0))),
         Some([12, 12, 1_000_000])
     );
     assert_eq!(capacity.not_ready_reason(), None);
 }
 
 #[test]
-fn the_first_jobs_after_an_exporter_was_down_are_not_spread_over_its_outage() {
-    let mut capacity = primed_detector(&model());
+fn the_arrival_rate_is_not_averaged_over_an_exporter_outage() {
+    let mut capacity = primed_detector(&capacity_model());
     assert_eq!(
-        recommend(&mut capacity, 1, exact_reading(20), workload(exact_reading(0))),
+        recommend(&mut capacity, 1, exact_reading(20), workload_readings(exact_reading(0))),
         Some([12, 12, 12])
     );
     let silent = IndicatorReading::NoSamples {
@@ -170,77 +171,87 @@ fn the_first_jobs_after_an_exporter_was_down_are_not_spread_over_its_outage() {
         None
     );
     assert_eq!(
-        recommend(&mut capacity, 21, exact_reading(20), workload(exact_reading(0))),
+        recommend(&mut capacity, 21, exact_reading(20), workload_readings(exact_reading(0))),
         Some([12, 12, 1_000_000])
     );
 }
 
 #[test]
-fn a_rate_from_before_a_gap_adds_no_slots_while_the_engine_is_idle() {
-    let mut capacity = primed_detector(&Model { smooth: Millis::from_secs(120), ..model() });
+fn an_arrival_rate_from_before_missed_windows_adds_no_slots_to_an_idle_engine() {
+    let mut capacity = primed_detector(&Model { smooth: Millis::from_secs(120), ..capacity_model() });
     assert_eq!(
-        recommend(&mut capacity, 1, exact_reading(20), workload(exact_reading(0))),
+        recommend(&mut capacity, 1, exact_reading(20), workload_readings(exact_reading(0))),
         Some([12, 12, 12])
     );
     capacity.handle_gap();
     assert_eq!(
-        recommend(&mut capacity, 20, exact_reading(0), workload(exact_reading(0))),
+        recommend(&mut capacity, 20, exact_reading(0), workload_readings(exact_reading(0))),
         Some([0, 12, 1_000_000])
     );
     assert_eq!(
-        recommend(&mut capacity, 21, exact_reading(0), workload(exact_reading(0))).map(|[low, ..]| low),
+        recommend(&mut capacity, 21, exact_reading(0), workload_readings(exact_reading(0)))
+            .map(|[low, ..]| low),
         Some(0)
     );
 }
 
 #[test]
 fn the_highest_recent_recommendation_is_kept_only_as_the_upper_bound() {
-    let mut capacity = primed_detector(&model());
+    let mut capacity = primed_detector(&capacity_model());
     assert_eq!(
-        recommend(&mut capacity, 1, exact_reading(20), workload(exact_reading(0))),
+        recommend(&mut capacity, 1, exact_reading(20), workload_readings(exact_reading(0))),
         Some([12, 12, 12])
     );
-    assert_eq!(recommend(&mut capacity, 2, exact_reading(10), workload(exact_reading(0))), Some([6, 6, 12]));
-    assert_eq!(recommend(&mut capacity, 3, exact_reading(10), workload(exact_reading(0))), Some([6, 6, 12]));
-    assert_eq!(recommend(&mut capacity, 4, exact_reading(10), workload(exact_reading(0))), Some([6, 6, 6]));
+    assert_eq!(
+        recommend(&mut capacity, 2, exact_reading(10), workload_readings(exact_reading(0))),
+        Some([6, 6, 12])
+    );
+    assert_eq!(
+        recommend(&mut capacity, 3, exact_reading(10), workload_readings(exact_reading(0))),
+        Some([6, 6, 12])
+    );
+    assert_eq!(
+        recommend(&mut capacity, 4, exact_reading(10), workload_readings(exact_reading(0))),
+        Some([6, 6, 6])
+    );
 }
 
 #[test]
 fn the_forecast_never_lowers_the_recommendation() {
-    let mut capacity = primed_detector(&model());
+    let mut capacity = primed_detector(&capacity_model());
     for (window, arrivals) in (1..).zip([10, 20, 30]) {
-        recommend(&mut capacity, window, exact_reading(arrivals), workload(exact_reading(0)));
+        recommend(&mut capacity, window, exact_reading(arrivals), workload_readings(exact_reading(0)));
     }
-    let rising = recommend(&mut capacity, 4, exact_reading(40), workload(exact_reading(0)))
+    let rising = recommend(&mut capacity, 4, exact_reading(40), workload_readings(exact_reading(0)))
         .expect("all inputs are known");
     assert!(rising[0] > 24, "four jobs per second need 24 slots, and the forecast adds more: {rising:?}");
     assert_eq!(rising[0], rising[1], "the same forecast applies to all bounds");
-    let leap = recommend(&mut capacity, 5, exact_reading(400), workload(exact_reading(0)))
+    let leap = recommend(&mut capacity, 5, exact_reading(400), workload_readings(exact_reading(0)))
         .expect("all inputs are known");
     assert_eq!(leap[0], 480, "forty jobs per second need 240 slots, and the forecast at most doubles that");
-    let mut falling = primed_detector(&model());
+    let mut falling = primed_detector(&capacity_model());
     for (window, arrivals) in (1..).zip([40, 30, 20]) {
-        recommend(&mut falling, window, exact_reading(arrivals), workload(exact_reading(0)));
+        recommend(&mut falling, window, exact_reading(arrivals), workload_readings(exact_reading(0)));
     }
-    let now = recommend(&mut falling, 4, exact_reading(10), workload(exact_reading(0)))
+    let now = recommend(&mut falling, 4, exact_reading(10), workload_readings(exact_reading(0)))
         .expect("all inputs are known");
     assert_eq!(now[..2], [6, 6], "one job per second needs six slots, however fast the rate fell");
 }
 
 #[test]
-fn the_rate_is_measured_over_the_time_since_the_last_samples() {
-    let mut capacity = primed_detector(&model());
+fn the_arrival_rate_is_measured_over_the_time_since_the_last_samples() {
+    let mut capacity = primed_detector(&capacity_model());
     let none = IndicatorReading::NoSamples { since: None, learned_interval_ms: 60_000 };
     assert_eq!(
-        recommend(&mut capacity, 1, exact_reading(20), workload(exact_reading(0))),
+        recommend(&mut capacity, 1, exact_reading(20), workload_readings(exact_reading(0))),
         Some([12, 12, 12])
     );
     for window in 2..7 {
-        assert_eq!(recommend(&mut capacity, window, none, workload(exact_reading(0))), None);
+        assert_eq!(recommend(&mut capacity, window, none, workload_readings(exact_reading(0))), None);
     }
     // An engine that exports once a minute reports a whole minute of jobs at once.
     assert_eq!(
-        recommend(&mut capacity, 7, exact_reading(120), workload(exact_reading(0))),
+        recommend(&mut capacity, 7, exact_reading(120), workload_readings(exact_reading(0))),
         Some([12, 12, 12])
     );
 }
@@ -266,7 +277,7 @@ fn waiting_jobs_need_at_least_one_slot_while_the_job_duration_is_unknown() {
         ("between two exports", held, exact_reading(50), None),
     ] {
         assert_eq!(
-            recommend(&mut CapacityDetector::new(&model()), 1, arrivals, unknown(backlog)),
+            recommend(&mut CapacityDetector::new(&capacity_model()), 1, arrivals, unknown(backlog)),
             expected,
             "{what}"
         );
@@ -274,21 +285,25 @@ fn waiting_jobs_need_at_least_one_slot_while_the_job_duration_is_unknown() {
     // Jobs with zero duration still need a slot.
     let at_once =
         WorkloadReadings { work: exact_reading(0), completions: exact_reading(6), backlog: exact_reading(1) };
-    assert_eq!(recommend(&mut primed_detector(&model()), 1, exact_reading(20), at_once), Some([1, 1, 1]));
+    assert_eq!(
+        recommend(&mut primed_detector(&capacity_model()), 1, exact_reading(20), at_once),
+        Some([1, 1, 1])
+    );
 }
 
 #[test]
 fn a_smoothed_rate_drops_to_zero_after_a_long_time_without_arrivals() {
-    let slow = Model { smooth: Millis::from_secs(100), ..model() };
+    let slow = Model { smooth: Millis::from_secs(100), ..capacity_model() };
     let mut capacity = primed_detector(&slow);
-    recommend(&mut capacity, 1, exact_reading(20), workload(exact_reading(0))).expect("all inputs are known");
+    recommend(&mut capacity, 1, exact_reading(20), workload_readings(exact_reading(0)))
+        .expect("all inputs are known");
     for window in 2..=21 {
-        let left = recommend(&mut capacity, window, exact_reading(0), workload(exact_reading(0)))
+        let left = recommend(&mut capacity, window, exact_reading(0), workload_readings(exact_reading(0)))
             .expect("all inputs are known");
         assert!(left[0] > 0, "{left:?} in window {window}");
     }
     assert_eq!(
-        recommend(&mut capacity, 22, exact_reading(0), workload(exact_reading(0)))
+        recommend(&mut capacity, 22, exact_reading(0), workload_readings(exact_reading(0)))
             .map(|slots| slots[..2].to_vec()),
         Some(vec![0, 0])
     );
@@ -313,11 +328,11 @@ fn learned_state_survives_a_change_of_settings_but_not_of_series() {
         }],
         instances: Default::default(),
     };
-    let longer = Model { keep: Millis::from_secs(60), ..model() };
+    let longer = Model { keep: Millis::from_secs(60), ..capacity_model() };
     let other = Model { work: indicator("other work", Statistic::Increase), ..longer.clone() };
     let rows = [(Rules::Two, &longer, true), (Rules::Two, &other, false), (Rules::One, &longer, false)];
     for (rules, changed, expected) in rows {
-        let before = genesis(rules, model());
+        let before = genesis(rules, capacity_model());
         let mut analyzer = Analyzer::new(&before);
         let look = |analyzer: &mut Analyzer, index, done| {
             let readings =
@@ -347,7 +362,8 @@ fn learned_state_survives_a_change_of_settings_but_not_of_series() {
 
 #[test]
 fn the_largest_readings_do_not_overflow() {
-    let mut capacity = primed_detector(&Model { utilization_milli: 1, drain: Millis::new(1), ..model() });
+    let mut capacity =
+        primed_detector(&Model { utilization_milli: 1, drain: Millis::new(1), ..capacity_model() });
     // Any larger value counts as unbounded.
     let largest = quorate_documents::finding::UNBOUNDED.minus(Quantity::from_nanos(1));
     let huge = IndicatorReading::Fresh(Interval { low: Quantity::ZERO, median: largest, high: largest });
@@ -360,7 +376,7 @@ fn the_largest_readings_do_not_overflow() {
 
 #[test]
 fn one_long_job_needs_few_slots_and_its_duration_is_remembered_over_a_quiet_night() {
-    let mut capacity = primed_detector(&model());
+    let mut capacity = primed_detector(&capacity_model());
     let side = |hours: i64, done, depth| WorkloadReadings {
         work: exact_reading(3600 * hours),
         completions: exact_reading(done),
@@ -379,10 +395,15 @@ fn one_long_job_needs_few_slots_and_its_duration_is_remembered_over_a_quiet_nigh
 /// If job arrivals had no samples for a long time before the first arrival rate was measured, the cause may
 /// be an outage. That rate must therefore not reduce the number of slots (ANA-C10).
 #[test]
-fn a_first_rate_over_a_long_silence_removes_no_slots() {
+fn the_first_arrival_rate_after_a_long_time_without_samples_removes_no_slots() {
     let highest = |window| {
-        recommend(&mut primed_detector(&model()), window, exact_reading(20), workload(exact_reading(0)))
-            .map(|it| it[2])
+        recommend(
+            &mut primed_detector(&capacity_model()),
+            window,
+            exact_reading(20),
+            workload_readings(exact_reading(0)),
+        )
+        .map(|it| it[2])
     };
     assert_eq!(highest(6), Some(2));
     assert!(highest(12) > Some(1_000), "the engine may have been down for most of that time");

@@ -15,7 +15,7 @@ use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
 const WINDOW: Millis = Millis::from_secs(10);
 
-fn number(value: i64) -> Quantity {
+fn quantity(value: i64) -> Quantity {
     Quantity::from_i64(value)
 }
 
@@ -34,20 +34,20 @@ fn detector() -> ConservationDetector {
         inflow: selector("arrivals"),
         outflow: selector("completions"),
         stock: selector("backlog"),
-        tolerance: number(5),
+        tolerance: quantity(5),
         over: Millis::from_secs(60),
     })
 }
 
 fn interval_between(low: i64, high: i64) -> Interval {
-    Interval { low: number(low), median: number(low), high: number(high) }
+    Interval { low: quantity(low), median: quantity(low), high: quantity(high) }
 }
 
 fn exact_interval(value: i64) -> Interval {
     interval_between(value, value)
 }
 
-fn key(name: &str, queue: i64) -> SeriesKey {
+fn series_key(name: &str, queue: i64) -> SeriesKey {
     SeriesKey {
         source: source(),
         name: name.to_owned(),
@@ -67,9 +67,9 @@ fn merged_window(
         ("completions", Statistic::Increase, outflow),
         ("backlog", Statistic::Last, stock),
     ];
-    let series = terms
-        .into_iter()
-        .filter_map(|(name, statistic, value)| Some((key(name, 0), BTreeMap::from([(statistic, value?)]))));
+    let series = terms.into_iter().filter_map(|(name, statistic, value)| {
+        Some((series_key(name, 0), BTreeMap::from([(statistic, value?)])))
+    });
     series.collect()
 }
 
@@ -96,7 +96,7 @@ fn run_detector(windows: &[MergedWindowSeries]) -> Vec<Option<(Symptom, u64, Int
         let since = (100..=index)
             .find(|index| agreed_time(*index) == sighting.since)
             .expect("`since` is the agreed time of an earlier window");
-        assert_eq!(sighting.against, number(5));
+        assert_eq!(sighting.against, quantity(5));
         Some((sighting.symptom, since, sighting.observed.expect("the finding includes the shortfall")))
     };
     steps.map(look).collect()
@@ -111,7 +111,7 @@ fn an_imbalance_is_reported_in_every_window_while_it_lasts() {
     let none = merged_window(None, None, None);
     let no_stock = merged_window(Some(exact_interval(9)), Some(exact_interval(0)), None);
     let mut two_queues = exact_window(5, 0, 12);
-    two_queues.insert(key("arrivals", 1), BTreeMap::from([(Statistic::Increase, exact_interval(70))]));
+    two_queues.insert(series_key("arrivals", 1), BTreeMap::from([(Statistic::Increase, exact_interval(70))]));
     let leak = |stock| exact_window(10, 0, stock);
     let table = [
         (
@@ -171,7 +171,7 @@ fn an_imbalance_is_reported_in_every_window_while_it_lasts() {
 }
 
 #[test]
-fn the_detector_stores_only_the_windows_of_its_period() {
+fn the_conservation_detector_stores_only_windows_within_the_checked_period() {
     let mut detector = detector();
     for index in 0..1_000 {
         assert_eq!(detector.observe(window_context(100 + index), &exact_window(1, 1, 7)), None);

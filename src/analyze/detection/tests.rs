@@ -18,7 +18,7 @@ use quorate_types::{CycleNumber, Millis, Quantity, SourceId, UnixMillis, WindowI
 const WINDOW: Millis = Millis::from_secs(10);
 const FIRST_WINDOW: u64 = 1_000_000;
 
-fn series(name: &str, statistic: Statistic) -> Indicator {
+fn summed_indicator(name: &str, statistic: Statistic) -> Indicator {
     let selector = Selector { source: None, name: name.to_owned(), attributes: Attributes::new() };
     Indicator { selector, statistic, combine: SeriesAggregation::Sum }
 }
@@ -27,7 +27,7 @@ fn policy(name: String, detection: DetectorSpec, hold_secs: u64) -> Policy {
     let counts = matches!(detection, DetectorSpec::BurnRate { .. } | DetectorSpec::Stall { .. });
     Policy {
         name,
-        indicator: series("own", if counts { Statistic::Increase } else { Statistic::Last }),
+        indicator: summed_indicator("own", if counts { Statistic::Increase } else { Statistic::Last }),
         condition: Condition::Detection {
             detection: Box::new(detection),
             hold: Millis::from_secs(hold_secs),
@@ -51,24 +51,28 @@ fn genesis(policies: Vec<Policy>) -> Genesis {
     genesis
 }
 
-fn burn_rate() -> DetectorSpec {
+fn burn_rate_spec() -> DetectorSpec {
     DetectorSpec::BurnRate {
         objective: Quantity::from_nanos(999_000_000),
-        of: series("all", Statistic::Increase),
+        of: summed_indicator("all", Statistic::Increase),
     }
 }
 
-fn stall() -> DetectorSpec {
-    DetectorSpec::Stall { backlog: series("backlog", Statistic::Last) }
+fn stall_spec() -> DetectorSpec {
+    DetectorSpec::Stall { backlog: summed_indicator("backlog", Statistic::Last) }
 }
 
 /// Builds a quantity from thousandths, so that noise can be written with integers.
-fn milli(value: i64) -> Quantity {
+fn from_thousandths(value: i64) -> Quantity {
     Quantity::from_nanos(i128::from(value) * 1_000_000)
 }
 
 fn interval_reading(low: i64, median: i64, high: i64) -> IndicatorReading {
-    IndicatorReading::Fresh(Interval { low: milli(low), median: milli(median), high: milli(high) })
+    IndicatorReading::Fresh(Interval {
+        low: from_thousandths(low),
+        median: from_thousandths(median),
+        high: from_thousandths(high),
+    })
 }
 
 fn exact_reading(value: i64) -> IndicatorReading {
@@ -115,14 +119,14 @@ impl AnalyzerFixture {
         self.feed_window(Finality::Confirmed, vec![own, beside]).into_iter().next()
     }
 
-    fn symptom(&mut self, own: IndicatorReading) -> Option<Symptom> {
+    fn observe_symptom(&mut self, own: IndicatorReading) -> Option<Symptom> {
         self.observe(own, IndicatorReading::Unknown).map(|finding| finding.symptom)
     }
 
     /// Feeds normal values until the detector has warmed up.
     fn warm_up(mut self) -> Self {
         for window in 0..1500 {
-            assert_eq!(self.symptom(exact_reading(normal_value(window))), None, "at {window}");
+            assert_eq!(self.observe_symptom(exact_reading(normal_value(window))), None, "at {window}");
         }
         self
     }
@@ -142,31 +146,31 @@ fn a_detector_reports_why_it_is_not_ready() {
     let mut seen = AnalyzerFixture::new(DetectorSpec::Novelty, 0);
     assert_eq!(why(&seen), "", "the series has no samples yet");
     for _ in 0..40 {
-        assert_eq!(seen.symptom(exact_reading(5_000)), None);
+        assert_eq!(seen.observe_symptom(exact_reading(5_000)), None);
     }
     assert_eq!(why(&seen), "p: the detector is warming up (40 of 170 samples)");
     for _ in 40..170 {
-        assert_eq!(seen.symptom(exact_reading(5_000)), None);
+        assert_eq!(seen.observe_symptom(exact_reading(5_000)), None);
     }
     assert_eq!(
         why(&seen),
         "p: the series has never changed, so the detector cannot learn its normal variation"
     );
-    let _ = seen.symptom(exact_reading(5_001));
+    let _ = seen.observe_symptom(exact_reading(5_001));
     assert_eq!(why(&seen), "");
     let mut seen = AnalyzerFixture::new(DetectorSpec::Frozen, 0);
-    assert_eq!(seen.symptom(exact_reading(1)).or(seen.symptom(exact_reading(2))), None);
+    assert_eq!(seen.observe_symptom(exact_reading(1)).or(seen.observe_symptom(exact_reading(2))), None);
     assert_eq!(why(&seen), "p: the detector is warming up (1 of 20 samples)");
     assert_eq!(why(&AnalyzerFixture::new(DetectorSpec::Outlier, 0).warm_up()), "");
 }
 
 /// Returns the close time of the last window that was fed.
-fn last_close(seen: &AnalyzerFixture) -> UnixMillis {
+fn last_window_close_time(seen: &AnalyzerFixture) -> UnixMillis {
     WindowIndex::new(seen.next - 1).close(WINDOW)
 }
 
 #[test]
-fn an_anomalous_value_is_reported_with_its_expected_value_while_it_is_held() {
+fn an_anomaly_is_reported_with_its_expected_value_until_a_new_sample_arrives() {
     for (detection, symptom, against) in [
         (DetectorSpec::Novelty, Symptom::Novelty, 48_000..52_000),
         (DetectorSpec::Outlier, Symptom::Outlier, 45_000..55_000),
@@ -177,19 +181,25 @@ fn an_anomalous_value_is_reported_with_its_expected_value_while_it_is_held() {
         let finding = seen
             .observe(exact_reading(200_000), IndicatorReading::Unknown)
             .expect("the value is far from normal");
-        let (observed, since) = (finding.observed.expect("a value"), last_close(&seen));
-        assert_eq!((finding.symptom, observed.low, observed.high), (symptom, milli(200_000), milli(200_000)));
+        let (observed, since) = (finding.observed.expect("a value"), last_window_close_time(&seen));
+        assert_eq!(
+            (finding.symptom, observed.low, observed.high),
+            (symptom, from_thousandths(200_000), from_thousandths(200_000))
+        );
         assert_eq!(finding.since, since);
         let expected = finding.against.expect("the finding has an expected value");
-        assert!((milli(against.start)..milli(against.end)).contains(&expected), "{symptom:?} {expected}");
+        assert!(
+            (from_thousandths(against.start)..from_thousandths(against.end)).contains(&expected),
+            "{symptom:?} {expected}"
+        );
 
         let learned = seen.encoded_state();
         let held = IndicatorReading::Held { value: observed, since };
         assert_eq!(seen.observe(held, IndicatorReading::Unknown).map(|finding| finding.since), Some(since));
         let silent = IndicatorReading::NoSamples { since: Some(since), learned_interval_ms: 10_000 };
-        assert_eq!(seen.symptom(held), Some(symptom), "a held value keeps the same finding");
+        assert_eq!(seen.observe_symptom(held), Some(symptom), "a held value keeps the same finding");
         assert_eq!(seen.encoded_state(), learned, "a held value does not change the state");
-        assert_eq!(seen.symptom(silent), None, "{symptom:?}");
+        assert_eq!(seen.observe_symptom(silent), None, "{symptom:?}");
     }
 }
 
@@ -202,7 +212,12 @@ fn a_level_shift_is_reported_with_the_window_in_which_it_started() {
     });
     let found = found.expect("the shifted level persists");
     assert_eq!((found.symptom, found.since), (Symptom::LevelShift, moved));
-    assert!(found.against.is_some_and(|level| (milli(48_000)..milli(52_000)).contains(&level)), "{found:?}");
+    assert!(
+        found
+            .against
+            .is_some_and(|level| (from_thousandths(48_000)..from_thousandths(52_000)).contains(&level)),
+        "{found:?}"
+    );
 }
 
 #[test]
@@ -227,37 +242,42 @@ fn an_interval_that_contains_normal_values_is_disputed() {
         let learned = AnalyzerFixture::new(detection, 0).warm_up();
         for (what, reading, expected) in rows {
             let mut seen = AnalyzerFixture { analyzer: learned.analyzer.clone(), next: learned.next };
-            assert_eq!(seen.symptom(reading), Some(expected.unwrap_or(symptom)), "{symptom:?}: {what}");
+            assert_eq!(
+                seen.observe_symptom(reading),
+                Some(expected.unwrap_or(symptom)),
+                "{symptom:?}: {what}"
+            );
         }
     }
 }
 
 #[test]
-fn the_state_advances_on_the_median_alone() {
+fn the_detector_learns_only_from_the_median_of_a_reading() {
     let mut agreed = AnalyzerFixture::new(DetectorSpec::Novelty, 0);
     let mut disturbed = AnalyzerFixture::new(DetectorSpec::Novelty, 0);
     for window in 0..400 {
         let value = normal_value(window);
-        agreed.symptom(exact_reading(value));
+        agreed.observe_symptom(exact_reading(value));
         // One of four replicas reports a different value in every window.
-        disturbed.symptom(interval_reading(value - 3_000, value, value + 70_000));
+        disturbed.observe_symptom(interval_reading(value - 3_000, value, value + 70_000));
     }
-    let (one, other) = (agreed.symptom(exact_reading(90_000)), disturbed.symptom(exact_reading(90_000)));
+    let (one, other) =
+        (agreed.observe_symptom(exact_reading(90_000)), disturbed.observe_symptom(exact_reading(90_000)));
     assert_eq!((one, other), (Some(Symptom::Novelty), Some(Symptom::Novelty)));
     assert_eq!(agreed.encoded_state(), disturbed.encoded_state());
 }
 
 #[test]
 fn the_burn_rate_compares_errors_with_the_total_number_of_events() {
-    let mut seen = AnalyzerFixture::new(burn_rate(), 0);
+    let mut seen = AnalyzerFixture::new(burn_rate_spec(), 0);
     // Two hours with an error rate of 1 in 10,000.
     for _ in 0..720 {
         assert_eq!(seen.observe(exact_reading(100), exact_reading(1_000_000)), None);
     }
     let found = (0..360).find_map(|_| seen.observe(exact_reading(50_000), exact_reading(1_000_000)));
     let found = found.expect("the error rate is fifty times the budget");
-    assert_eq!((found.symptom, found.against), (Symptom::BurnRate, Some(milli(14_400))));
-    assert_eq!(found.since, last_close(&seen));
+    assert_eq!((found.symptom, found.against), (Symptom::BurnRate, Some(from_thousandths(14_400))));
+    assert_eq!(found.since, last_window_close_time(&seen));
     // If reports disagree about the counts, the error rate may be within the budget.
     let found = seen.observe(
         interval_reading(0, 50_000, 50_000),
@@ -269,22 +289,25 @@ fn the_burn_rate_compares_errors_with_the_total_number_of_events() {
 /// An application counts its errors, and the proxy in front of it counts all requests. Each sends once a
 /// minute, at a different time.
 #[test]
-fn errors_are_counted_with_the_next_event_total() {
+fn errors_are_deferred_until_the_total_event_count_has_a_new_value() {
     for (errors, expected) in [(600_000, Some(Symptom::BurnRate)), (1_000, None)] {
-        let mut seen = AnalyzerFixture::new(burn_rate(), 0);
+        let mut seen = AnalyzerFixture::new(burn_rate_spec(), 0);
         let found = (0..720).find_map(|window| {
             let held = |value| IndicatorReading::Held {
                 value: Interval { low: value, median: value, high: value },
-                since: last_close(&seen),
+                since: last_window_close_time(&seen),
             };
-            let own = if window % 6 == 2 { exact_reading(errors) } else { held(milli(errors)) };
-            let all = if window % 6 == 5 { exact_reading(6_000_000) } else { held(milli(6_000_000)) };
+            let own = if window % 6 == 2 { exact_reading(errors) } else { held(from_thousandths(errors)) };
+            let all =
+                if window % 6 == 5 { exact_reading(6_000_000) } else { held(from_thousandths(6_000_000)) };
             seen.observe(own, all)
         });
         assert_eq!(found.map(|finding| finding.symptom), expected, "{errors}");
         // Without an event total there is no burn rate, however many errors arrive.
-        let silence =
-            IndicatorReading::NoSamples { since: Some(last_close(&seen)), learned_interval_ms: 60_000 };
+        let silence = IndicatorReading::NoSamples {
+            since: Some(last_window_close_time(&seen)),
+            learned_interval_ms: 60_000,
+        };
         let ended = (0..10).map(|_| seen.observe(exact_reading(errors), silence)).last().flatten();
         assert_eq!(ended, None, "{errors}");
     }
@@ -293,17 +316,17 @@ fn errors_are_counted_with_the_next_event_total() {
 #[test]
 fn a_silent_event_counter_counts_as_zero_events() {
     let silence = |seen: &AnalyzerFixture| IndicatorReading::NoSamples {
-        since: Some(last_close(seen)),
+        since: Some(last_window_close_time(seen)),
         learned_interval_ms: 10_000,
     };
     // One error in ten minutes, at 100 jobs per window, is a sixth of what a 99.9% objective allows.
-    let mut rare = AnalyzerFixture::new(burn_rate(), 0);
+    let mut rare = AnalyzerFixture::new(burn_rate_spec(), 0);
     for window in 0..3_000 {
         let errors = if window % 60 == 0 { exact_reading(1_000) } else { silence(&rare) };
         assert_eq!(rare.observe(errors, exact_reading(100_000)), None, "window {window}");
     }
     // Jobs stop completing, and the engine sends the counter only when a job completes.
-    let mut stalled = AnalyzerFixture::new(stall(), 0);
+    let mut stalled = AnalyzerFixture::new(stall_spec(), 0);
     for _ in 0..200 {
         assert_eq!(stalled.observe(exact_reading(5_000), exact_reading(3_000)), None);
     }
@@ -316,22 +339,22 @@ fn a_silent_event_counter_counts_as_zero_events() {
 
 #[test]
 fn a_trend_towards_a_limit_is_reported_before_the_limit_is_reached() {
-    let limit = DetectorSpec::Limit { limit: milli(1_000_000), within: Millis::from_secs(600) };
+    let limit = DetectorSpec::Limit { limit: from_thousandths(1_000_000), within: Millis::from_secs(600) };
     let mut seen = AnalyzerFixture::new(limit, 0);
     // The value rises by one per window and reaches the limit after 1,000 windows.
     let found =
         (0..1000).find_map(|value| seen.observe(exact_reading(value * 1000), IndicatorReading::Unknown));
     let found = found.expect("the value rises towards the limit");
-    assert_eq!((found.symptom, found.against), (Symptom::Limit, Some(milli(600_000))));
+    assert_eq!((found.symptom, found.against), (Symptom::Limit, Some(from_thousandths(600_000))));
     let seconds = found.observed.expect("a time").median;
-    assert!((milli(590_000)..=milli(600_000)).contains(&seconds), "{seconds}");
+    assert!((from_thousandths(590_000)..=from_thousandths(600_000)).contains(&seconds), "{seconds}");
 }
 
 #[test]
 fn a_queue_is_stalled_while_work_waits_and_nothing_is_completed_for_long_enough() {
     let (waiting, empty) = (exact_reading(4_000), exact_reading(0));
     let after = |hold_secs: u64| {
-        let mut seen = AnalyzerFixture::new(stall(), hold_secs);
+        let mut seen = AnalyzerFixture::new(stall_spec(), hold_secs);
         for window in 0..100 {
             assert_eq!(seen.observe(exact_reading(window % 2 * 1000), waiting), None);
         }
@@ -370,17 +393,17 @@ fn a_queue_is_stalled_while_work_waits_and_nothing_is_completed_for_long_enough(
 fn a_value_that_normally_changes_is_reported_when_it_freezes() {
     let mut seen = AnalyzerFixture::new(DetectorSpec::Frozen, 0).warm_up();
     let frozen = WindowIndex::new(seen.next).close(WINDOW);
-    seen.symptom(exact_reading(50_001));
+    seen.observe_symptom(exact_reading(50_001));
     let found = (1..100)
         .find_map(|window| Some((window, seen.observe(exact_reading(50_001), IndicatorReading::Unknown)?)));
     let (window, finding) = found.expect("the value stays frozen");
     assert_eq!((finding.symptom, finding.since), (Symptom::Stall, frozen));
     assert_eq!(window, 3, "three times the usual interval between changes");
-    assert_eq!(seen.symptom(exact_reading(50_002)), None, "the value changes again");
+    assert_eq!(seen.observe_symptom(exact_reading(50_002)), None, "the value changes again");
 }
 
 #[test]
-fn findings_over_budget_are_withheld_without_affecting_other_kinds() {
+fn findings_over_the_hourly_limit_are_withheld_without_affecting_other_kinds() {
     let names = (0..MAX_FINDINGS_PER_PERIOD + 3).map(|index| format!("novelty-{index:02}"));
     let mut policies: Vec<Policy> = names.map(|name| policy(name, DetectorSpec::Novelty, 0)).collect();
     policies.push(policy("outlier".to_owned(), DetectorSpec::Outlier, 0));
@@ -413,7 +436,7 @@ fn findings_over_budget_are_withheld_without_affecting_other_kinds() {
 }
 
 #[test]
-fn sources_have_separate_budgets_except_under_rules_1() {
+fn each_source_has_its_own_finding_limit_except_under_rules_version_1() {
     let of = |source: &str| {
         let mut policy = policy(source.to_owned(), DetectorSpec::Range, 0);
         policy.indicator.selector.source = SourceId::new(source).ok();
@@ -450,9 +473,9 @@ fn a_corrupted_state_is_either_rejected_or_safe_to_use() {
         DetectorSpec::Holt,
         DetectorSpec::Range,
         DetectorSpec::LevelShift,
-        burn_rate(),
-        DetectorSpec::Limit { limit: milli(70_000), within: Millis::from_secs(600) },
-        stall(),
+        burn_rate_spec(),
+        DetectorSpec::Limit { limit: from_thousandths(70_000), within: Millis::from_secs(600) },
+        stall_spec(),
     ];
     let policies =
         detections.into_iter().zip(0..).map(|(detection, n)| policy(format!("p{n}"), detection, 0));

@@ -9,8 +9,8 @@
 //!   determines the verdict.
 //! - **BURN-3** A window is used only once samples cover all of it. Half an hour of samples cannot give a
 //!   three-day rate.
-//! - **BURN-4** Each window is divided into [`SLOTS`] time slots, plus the newest slot, which is still
-//!   filling. A window is therefore accurate to a twelfth of its length. A slot without events does not
+//! - **BURN-4** Each window is divided into [`BUCKETS_PER_WINDOW`] time slots, plus the newest slot, which is
+//!   still filling. A window is therefore accurate to a twelfth of its length. A slot without events does not
 //!   affect the ratio.
 //! - **BURN-5** `since` is the time of the first finding in a run of consecutive findings.
 
@@ -30,9 +30,9 @@ const MINUTE: u64 = 60_000;
 const WINDOW_PAIRS: [(f64, u64, u64); 3] =
     [(14.4, 60 * MINUTE, 5 * MINUTE), (6.0, 360 * MINUTE, 30 * MINUTE), (1.0, 4320 * MINUTE, 360 * MINUTE)];
 /// The number of time buckets (slots) into which each sliding window is divided.
-const SLOTS: u64 = 12;
-/// The length of a sliding window's ring buffer: its [`SLOTS`] complete time slots plus the one that is
-/// filling.
+const BUCKETS_PER_WINDOW: u64 = 12;
+/// The length of a sliding window's ring buffer: its [`BUCKETS_PER_WINDOW`] complete time slots plus the one
+/// that is filling.
 const BUFFER_LEN: usize = 13;
 
 /// The burn rate detector and its state.
@@ -50,11 +50,11 @@ struct BurnWindow {
     length: Millis,
     /// The index of the newest time bucket of the sliding window, counted from the Unix epoch.
     newest: u64,
-    slots: [BurnSlot; BUFFER_LEN],
+    slots: [BurnRateBucket; BUFFER_LEN],
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
-struct BurnSlot {
+struct BurnRateBucket {
     errors: f64,
     events: f64,
 }
@@ -147,15 +147,15 @@ impl BurnRate {
 
 impl BurnWindow {
     fn new(length_ms: u64) -> Self {
-        Self { length: Millis::new(length_ms), newest: 0, slots: [BurnSlot::default(); BUFFER_LEN] }
+        Self { length: Millis::new(length_ms), newest: 0, slots: [BurnRateBucket::default(); BUFFER_LEN] }
     }
 
     fn push(&mut self, at: UnixMillis, errors: f64, events: f64) {
         let slot_count = self.slots.len() as u64;
         // BURN-4.
-        let slot = (at.as_millis() / (self.length.as_millis() / SLOTS)).max(self.newest);
+        let slot = (at.as_millis() / (self.length.as_millis() / BUCKETS_PER_WINDOW)).max(self.newest);
         for passed in (self.newest + 1..=slot).rev().take(self.slots.len()) {
-            self.slots[buffer_index(passed, slot_count)] = BurnSlot::default();
+            self.slots[buffer_index(passed, slot_count)] = BurnRateBucket::default();
         }
         self.newest = slot;
         let slot = &mut self.slots[buffer_index(slot, slot_count)];
@@ -170,7 +170,7 @@ impl BurnWindow {
     }
 
     fn is_valid(&self) -> bool {
-        let counts = |slot: &BurnSlot| {
+        let counts = |slot: &BurnRateBucket| {
             is_plausible_non_negative(slot.errors) && is_plausible_non_negative(slot.events)
         };
         self.newest < MAX_COUNT && self.slots.iter().all(counts)

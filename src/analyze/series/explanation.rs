@@ -174,8 +174,11 @@ impl fmt::Display for Explanation {
                 )
             }
             Anomaly::Stalled { silent, usual } => {
-                write!(f, "nothing has changed for {silent:.0} s; the series usually changes at least every \
-                     {usual:.0} s")
+                write!(
+                    f,
+                    "nothing has changed for {silent:.0} s; the series usually changes at least every \
+                     {usual:.0} s"
+                )
             }
         }
     }

@@ -5,8 +5,9 @@
 //!
 //! - **HOLT-1** The prediction is level + trend. The level is smoothed with the factor [`LEVEL_SMOOTHING`],
 //!   and the trend follows the change in level with the factor [`TREND_SMOOTHING`] (Holt 1957).
-//! - **HOLT-2** The usual error is the mean absolute error, with each error capped at [`CLIP`] times the
-//!   usual error so far (a Huber mean). After [`WARM_UP`] samples it is 0 only if all errors were 0.
+//! - **HOLT-2** The usual error is the mean absolute error, with each error capped at [`MAX_ERROR_RATIO`]
+//!   times the usual error so far (a Huber mean). After [`WARM_UP`] samples it is 0 only if all errors
+//!   were 0.
 //! - **HOLT-3** The strength is the error divided by the larger of [`THRESHOLD`] times the usual error and
 //!   [`PEAK_FACTOR`] times the largest error so far. The largest error decays with a half-life of about 3,500
 //!   samples. This keeps a recent pattern, such as the start of a weekend, from being reported again. The
@@ -28,7 +29,7 @@ const TREND_SMOOTHING: f64 = 0.02;
 /// The smoothing factor for the usual (mean absolute) prediction error.
 const ERROR_SMOOTHING: f64 = 0.01;
 /// The cap on a single prediction error, as a multiple of the usual (mean absolute) prediction error.
-const CLIP: f64 = 4.0;
+const MAX_ERROR_RATIO: f64 = 4.0;
 /// The threshold for a finding, as a multiple of the usual (mean absolute) prediction error. Normally
 /// distributed noise exceeds it less than once in a million samples.
 const THRESHOLD: f64 = 7.0;
@@ -72,7 +73,7 @@ impl Holt {
         let usual = self.usual_error.max(floor);
         let known = self.samples > WARM_UP;
         // HOLT-4.
-        let reach = if known { CLIP * usual } else { f64::MAX };
+        let reach = if known { MAX_ERROR_RATIO * usual } else { f64::MAX };
         self.update(predicted, error.clamp(-reach, reach));
         let largest = self.largest_error * PEAK_DECAY;
         self.largest_error = largest.max(error.abs());

@@ -84,7 +84,7 @@ impl Incidents {
     /// Scores the next sample and learns from it.
     pub fn observe(&mut self, sample: SeriesSample) -> DetectorVerdict {
         let (value, mean) = (sample.value.to_f64(), self.novelty.long_mean());
-        let novel = self.novelty.measure(sample);
+        let novel = self.novelty.score_and_learn(sample);
         let Some(mean) = mean else { return DetectorVerdict::QUIET };
         let distance = (value - mean).abs();
         let (is_known, is_back) = self.match_incidents(value);

@@ -1,6 +1,6 @@
 //! Detects a lasting change in level, using a two-sided CUSUM of clipped, scaled deviations. A single spike
-//! is not a shift. Invariant: no value adds more than [`CLIP`] to a sum, so a finding takes at least
-//! [`THRESHOLD`] / [`CLIP`] samples.
+//! is not a shift. Invariant: no value adds more than [`MAX_DEVIATION_RATIO`] to a sum, so a finding takes at
+//! least [`THRESHOLD`] / [`MAX_DEVIATION_RATIO`] samples.
 //!
 //! - **SHIFT-1** The reference level and the usual deviation are plain means over the first [`WARM_UP`]
 //!   samples. After that they are moving averages over [`AVERAGING_SAMPLES`] samples, updated only with
@@ -11,9 +11,9 @@
 //!   [`THRESHOLD`].
 //! - **SHIFT-3** A finding reports the previous level, the time at which its sum was last 0, and the mean
 //!   since then. The reference level then restarts at that mean, and the sums restart at 0.
-//! - **SHIFT-4** A shift to a level that the series has had [`MAX_VISITS`] times before is not reported,
-//!   because it is a daily cycle rather than an incident. The newest [`MAX_PAST_LEVELS`] levels are
-//!   remembered.
+//! - **SHIFT-4** A shift to a level that the series has had [`VISITS_UNTIL_LEVEL_IS_NORMAL`] times before is
+//!   not reported, because it is a daily cycle rather than an incident. The newest [`MAX_PAST_LEVELS`] levels
+//!   are remembered.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::VecDeque;
@@ -35,7 +35,7 @@ pub(super) const WARM_UP: u64 = 300;
 /// detected.
 const AVERAGING_SAMPLES: f64 = 1000.0;
 /// The cap on one sample's deviation from the baseline level, as a multiple of the series' typical deviation.
-const CLIP: f64 = 4.0;
+const MAX_DEVIATION_RATIO: f64 = 4.0;
 /// The CUSUM slack parameter, in multiples of the series' typical deviation from its baseline level. Only
 /// deviations larger than this increase a cumulative sum. Seasonality and noise stay below it on average.
 const SLACK: f64 = 1.5;
@@ -46,7 +46,7 @@ const THRESHOLD: f64 = 60.0;
 const MAX_PAST_LEVELS: usize = 24;
 /// The number of times that a series must have been at a level before a shift to that level is no longer
 /// reported.
-const MAX_VISITS: usize = 3;
+const VISITS_UNTIL_LEVEL_IS_NORMAL: usize = 3;
 /// The maximum difference at which a new level of the series counts as equal to an earlier one, as a multiple
 /// of the series' typical deviation.
 const MATCH_TOLERANCE: f64 = 3.0;
@@ -122,7 +122,7 @@ impl LevelShift {
             return DetectorVerdict::QUIET;
         }
         let usual_deviation = self.usual_deviation.max(1e-6 * (level.abs() + 1e-3));
-        let scaled = (deviation / usual_deviation).clamp(-CLIP, CLIP);
+        let scaled = (deviation / usual_deviation).clamp(-MAX_DEVIATION_RATIO, MAX_DEVIATION_RATIO);
         // SHIFT-2.
         self.up.push(scaled, sample.at, value);
         self.down.push(-scaled, sample.at, value);
@@ -147,7 +147,7 @@ impl LevelShift {
             }
             // SHIFT-3.
             *self = Self { level: to, usual_deviation, samples: 1, past_levels, ..Self::new() };
-            if times >= MAX_VISITS {
+            if times >= VISITS_UNTIL_LEVEL_IS_NORMAL {
                 return DetectorVerdict::QUIET;
             }
         } else {

@@ -6,9 +6,9 @@
 //! - **NOVELTY-1** A pair consists of the value and half the mean of the last [`LONG_MEAN_SAMPLES`] values,
 //!   both relative to the first value of the series. Its distance is the distance to the nearest pair in the
 //!   history.
-//! - **NOVELTY-2** A pair is added to the history after a delay of [`LAG`] samples, so that the start of an
-//!   anomaly does not make the rest of it look familiar. The history is quantised, initially to 1% of the
-//!   range so far and later more coarsely.
+//! - **NOVELTY-2** A pair is added to the history after a delay of [`HISTORY_DELAY_SAMPLES`] samples, so that
+//!   the start of an anomaly does not make the rest of it look familiar. The history is quantised, initially
+//!   to 1% of the range so far and later more coarsely.
 //! - **NOVELTY-3** The first [`WARM_UP`] samples only train the detector.
 //! - **NOVELTY-4** The strength is (distance - usual distance) / (3 * usual distance + range / 100 + 0.3 *
 //!   usual step). After n samples it is multiplied by n / (n + 100), because a short history is unreliable.
@@ -35,7 +35,7 @@ use super::{
     explanation::{Anomaly, Explanation},
     line::LinearTrend,
     pair_history::{PairHistory, ValueMeanPair},
-    peaks::Peaks,
+    peaks::PeakDistances,
     ring::MeanRingBuffer,
     sample::{
         DetectorVerdict, MAX_COUNT, SeriesSample, count_to_f64, is_plausible, is_plausible_non_negative,
@@ -47,9 +47,9 @@ use quorate_types::UnixMillis;
 const LONG_MEAN_SAMPLES: u32 = 300;
 /// The weight of the long-term mean, relative to the sample's own value, when the distance between two
 /// (value, mean) pairs is computed.
-const LONG_WEIGHT: f64 = 0.5;
+const LONG_MEAN_WEIGHT: f64 = 0.5;
 /// The delay, in samples, before a (value, long-term mean) pair is added to the history.
-const LAG: usize = 40;
+const HISTORY_DELAY_SAMPLES: usize = 40;
 /// The number of initial samples that train the detector without producing findings.
 pub(super) const WARM_UP: u64 = 170;
 /// The fixed part of the cooldown after an alarm, in samples. The cooldown also grows by a fraction of the
@@ -94,7 +94,7 @@ pub struct Novelty {
     delayed_pairs: VecDeque<ValueMeanPair>,
     step: MovingMean,
     usual_distance: UsualDistance,
-    peaks: Peaks,
+    peaks: PeakDistances,
     alarm: LastNoveltyAlarm,
 }
 
@@ -175,14 +175,14 @@ impl Novelty {
             delayed_pairs: VecDeque::new(),
             step: MovingMean { values: 0.0, mean: 0.0 },
             usual_distance: UsualDistance { sum: 0.0, weight: 0.0 },
-            peaks: Peaks::new(),
+            peaks: PeakDistances::new(),
             alarm: LastNoveltyAlarm { strength: 0.0, age: None },
         }
     }
 
     /// Scores the next sample and learns from it.
     pub fn observe(&mut self, sample: SeriesSample) -> DetectorVerdict {
-        self.measure(sample).map_or(DetectorVerdict::QUIET, |(strength, explanation)| {
+        self.score_and_learn(sample).map_or(DetectorVerdict::QUIET, |(strength, explanation)| {
             DetectorVerdict::new(strength, explanation)
         })
     }
@@ -194,7 +194,7 @@ impl Novelty {
 
     /// Scores the next sample and learns from it. If the sample is anomalous, returns its anomaly strength as
     /// a multiple of the threshold, and an explanation.
-    pub(super) fn measure(&mut self, sample: SeriesSample) -> Option<(f64, Explanation)> {
+    pub(super) fn score_and_learn(&mut self, sample: SeriesSample) -> Option<(f64, Explanation)> {
         let absolute = sample.value.to_f64();
         let first = self.summary.map_or(absolute, |seen| seen.first);
         let value = absolute - first;
@@ -219,7 +219,7 @@ impl Novelty {
         // NOVELTY-1.
         let mean = self.long_window.mean();
         let pair = value_mean_pair(value, mean);
-        let distance = self.history.distance(pair);
+        let distance = self.history.distance_to_nearest(pair);
         let range = (seen.high - seen.low).max(1e-12);
         // NOVELTY-3.
         let is_known = before.samples >= WARM_UP;
@@ -236,7 +236,7 @@ impl Novelty {
         self.peaks.push(distance);
         // NOVELTY-2.
         self.delayed_pairs.push_back(pair);
-        if self.delayed_pairs.len() > LAG {
+        if self.delayed_pairs.len() > HISTORY_DELAY_SAMPLES {
             let joins = self.delayed_pairs.pop_front().expect("the queue is longer than the lag");
             self.history.add(joins, RESOLUTION * range);
         }
@@ -261,7 +261,7 @@ impl Novelty {
             && line.is_valid()
             && [line_error, step].into_iter().all(MovingMean::is_valid)
             && history.is_valid()
-            && delayed_pairs.len() <= LAG
+            && delayed_pairs.len() <= HISTORY_DELAY_SAMPLES
             && delayed_pairs.iter().all(ValueMeanPair::is_valid)
             && is_plausible_non_negative(usual_distance.sum)
             && is_plausible_non_negative(usual_distance.weight)
@@ -315,7 +315,7 @@ impl Novelty {
     reason = "rounding is intended, and every quantity is well within the range of f32"
 )]
 fn value_mean_pair(value: f64, mean: f64) -> ValueMeanPair {
-    ValueMeanPair { short: value as f32, long: (mean * LONG_WEIGHT) as f32 }
+    ValueMeanPair { short: value as f32, long: (mean * LONG_MEAN_WEIGHT) as f32 }
 }
 
 impl RunningSummary {

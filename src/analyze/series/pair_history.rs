@@ -53,7 +53,7 @@ impl PairHistory {
 
     /// Returns the distance from `pair` to the nearest stored (value, long-term mean) pair, or zero if none
     /// is stored.
-    pub(super) fn distance(&self, pair: ValueMeanPair) -> f64 {
+    pub(super) fn distance_to_nearest(&self, pair: ValueMeanPair) -> f64 {
         min_squared_distance(&self.pairs, pair).map_or(0.0, f64::sqrt)
     }
 
@@ -61,7 +61,7 @@ impl PairHistory {
     /// the history's resolution or within `floor`, whichever is larger.
     pub(super) fn add(&mut self, pair: ValueMeanPair, floor: f64) {
         let grain = self.resolution.max(floor);
-        if is_near(&self.pairs, pair, grain) {
+        if is_near_any(&self.pairs, pair, grain) {
             return;
         }
         // Reserve the exact size, because doubling would exceed the memory bound for the state.
@@ -72,7 +72,7 @@ impl PairHistory {
                 (self.resolution * COARSENING_FACTOR).max(floor).max(f64::from(f32::MIN_POSITIVE));
             let mut kept: Vec<ValueMeanPair> = Vec::with_capacity(MAX_PAIRS);
             for pair in &self.pairs {
-                if !is_near(&kept, *pair, self.resolution) {
+                if !is_near_any(&kept, *pair, self.resolution) {
                     kept.push(*pair);
                 }
             }
@@ -81,7 +81,7 @@ impl PairHistory {
     }
 }
 
-fn is_near(pairs: &[ValueMeanPair], pair: ValueMeanPair, grain: f64) -> bool {
+fn is_near_any(pairs: &[ValueMeanPair], pair: ValueMeanPair, grain: f64) -> bool {
     min_squared_distance(pairs, pair).is_some_and(|squared| squared.sqrt() <= grain)
 }
 
@@ -108,7 +108,7 @@ mod tests {
     use super::{MAX_PAIRS, PairHistory, ValueMeanPair};
 
     #[test]
-    fn the_history_stays_bounded_and_close_to_every_added_pair() {
+    fn the_history_stays_bounded_and_approximates_every_added_value_mean_pair() {
         let mut past = PairHistory::new();
         let pair = |n: u16| ValueMeanPair { short: f32::from(n % 211), long: f32::from(n % 199) };
         for n in 0..20_000 {
@@ -120,19 +120,19 @@ mod tests {
         let bound = past.resolution / (1.0 - 1.0 / 1.3);
         assert!(past.resolution > 1.0);
         for n in 0..20_000 {
-            assert!(past.distance(pair(n)) <= bound);
+            assert!(past.distance_to_nearest(pair(n)) <= bound);
         }
     }
 
     #[test]
-    fn the_nearest_pair_is_found_at_any_index() {
+    fn the_nearest_value_mean_pair_is_found_at_any_position_in_the_history() {
         let mut past = PairHistory::new();
         for n in 0..19_u8 {
             past.add(ValueMeanPair { short: f32::from(n) * 10.0, long: 0.0 }, 0.0);
         }
         for n in 0..19_u8 {
             let near = ValueMeanPair { short: f32::from(n) * 10.0 + 3.0, long: 4.0 };
-            assert!((past.distance(near) - 5.0).abs() < 1e-9, "{n}");
+            assert!((past.distance_to_nearest(near) - 5.0).abs() < 1e-9, "{n}");
         }
     }
 }

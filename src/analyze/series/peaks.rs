@@ -18,13 +18,13 @@ const BLOCK_SAMPLES: u32 = 40;
 const PEAK_DECAY: f64 = 0.9998;
 
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Peaks {
+pub(super) struct PeakDistances {
     largest: [f64; PEAK_COUNT],
     block_peak: f64,
     samples: u32,
 }
 
-impl Peaks {
+impl PeakDistances {
     pub(super) const fn new() -> Self {
         Self { largest: [0.0; PEAK_COUNT], block_peak: 0.0, samples: 0 }
     }
@@ -61,11 +61,11 @@ impl Peaks {
 
 #[cfg(test)]
 mod tests {
-    use super::{BLOCK_SAMPLES, PEAK_COUNT, Peaks};
+    use super::{BLOCK_SAMPLES, PEAK_COUNT, PeakDistances};
 
     #[test]
-    fn a_distance_counts_as_frequent_only_after_enough_blocks_reach_it() {
-        let mut peaks = Peaks::new();
+    fn an_anomaly_distance_counts_as_frequent_only_after_enough_sample_blocks_reach_it() {
+        let mut peaks = PeakDistances::new();
         for event in 0..PEAK_COUNT {
             assert!(peaks.frequent_distance() < 1.0, "after {event}");
             // An event that lasts a whole block counts once.

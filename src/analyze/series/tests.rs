@@ -14,16 +14,16 @@ use quorate_types::{Digest, Hasher, Quantity, Sensitivity, UnixMillis};
 const SERIES_LENGTH: usize = 10_000;
 const FIVE_MINUTES: u64 = 300_000;
 
-fn number(value: f64) -> Quantity {
+fn quantity(value: f64) -> Quantity {
     Quantity::from_f64(value).expect("the value is in range")
 }
 
 fn sample_at(index: u64, value: f64) -> SeriesSample {
-    SeriesSample { at: UnixMillis::new(1_700_000_000_000 + FIVE_MINUTES * index), value: number(value) }
+    SeriesSample { at: UnixMillis::new(1_700_000_000_000 + FIVE_MINUTES * index), value: quantity(value) }
 }
 
 /// Returns a new detector of each kind, with its name.
-fn detectors() -> [(&'static str, SeriesDetector); 9] {
+fn all_detectors() -> [(&'static str, SeriesDetector); 9] {
     [
         ("novelty", SeriesDetector::Novelty(Box::default())),
         ("holt", SeriesDetector::Holt(Holt::new())),
@@ -31,23 +31,23 @@ fn detectors() -> [(&'static str, SeriesDetector); 9] {
         ("level-shift", SeriesDetector::LevelShift(LevelShift::new())),
         (
             "burn-rate",
-            SeriesDetector::BurnRate(BurnRate::new(number(0.999)).expect("the objective is valid")),
+            SeriesDetector::BurnRate(BurnRate::new(quantity(0.999)).expect("the objective is valid")),
         ),
-        ("limit", SeriesDetector::Limit(LimitForecast::new(number(1e6), DEFAULT_HORIZON))),
+        ("limit", SeriesDetector::Limit(LimitForecast::new(quantity(1e6), DEFAULT_HORIZON))),
         ("stall", SeriesDetector::Stall(Stall::new())),
         ("incidents", SeriesDetector::Incidents(Box::default())),
         ("outlier", SeriesDetector::Outlier(Box::default())),
     ]
 }
 
-fn detector(name: &str) -> SeriesDetector {
-    let found = detectors().into_iter().find(|(other, _)| *other == name);
+fn detector_by_name(name: &str) -> SeriesDetector {
+    let found = all_detectors().into_iter().find(|(other, _)| *other == name);
     found.map(|(_, detector)| detector).expect("a detector with that name exists")
 }
 
 /// Returns the indexes of the samples that produce a finding.
 fn finding_indexes(name: &str, samples: impl IntoIterator<Item = SeriesSample>) -> Vec<usize> {
-    let mut detector = detector(name);
+    let mut detector = detector_by_name(name);
     let verdicts = samples.into_iter().map(|sample| detector.observe(sample));
     verdicts.enumerate().filter(|(_, verdict)| verdict.finding.is_some()).map(|(index, _)| index).collect()
 }
@@ -61,7 +61,7 @@ fn series_with_offset(
     by: f64,
 ) -> impl Iterator<Item = SeriesSample> {
     CleanSamples::new(kind, seed).take(SERIES_LENGTH).zip(0..).map(move |(sample, index)| {
-        let by = if (from..until).contains(&index) { number(by) } else { Quantity::ZERO };
+        let by = if (from..until).contains(&index) { quantity(by) } else { Quantity::ZERO };
         SeriesSample { value: sample.value.plus(by), ..sample }
     })
 }
@@ -81,7 +81,7 @@ fn novelty_reports_a_series_that_is_stuck_at_its_nightly_low() {
     let samples = CleanSamples::new(CleanSeries::Daily, 3).take(SERIES_LENGTH).zip(0_u64..);
     let level = CleanSamples::new(CleanSeries::Constant, 3).next().expect("the series is endless").value;
     let flat = samples.map(|(sample, index)| {
-        let stuck = SeriesSample { value: level.minus(number(18.0)), ..sample };
+        let stuck = SeriesSample { value: level.minus(quantity(18.0)), ..sample };
         if (6000..6400).contains(&index) { stuck } else { sample }
     });
     let alarms = finding_indexes("novelty", flat);
@@ -89,7 +89,7 @@ fn novelty_reports_a_series_that_is_stuck_at_its_nightly_low() {
 }
 
 #[test]
-fn the_novelty_of_a_series_depends_neither_on_its_origin_nor_on_its_unit() {
+fn novelty_findings_do_not_change_when_a_series_is_shifted_or_scaled() {
     let score = |factor: i64, origin: i64| -> Vec<f64> {
         let mut novelty = Novelty::new();
         series_with_offset(CleanSeries::Daily, 2, 5000, 5010, 90.0)
@@ -111,7 +111,7 @@ fn the_novelty_of_a_series_depends_neither_on_its_origin_nor_on_its_unit() {
 /// A service with one sample per minute has five ten-minute outages. The test runs with the outages half an
 /// hour, one day and three days apart.
 #[test]
-fn the_same_outage_is_found_each_time() {
+fn a_recurring_outage_is_detected_every_time() {
     const SAMPLES_BEFORE_OUTAGES: u64 = 2000;
     for (name, kind) in [
         ("incidents", CleanSeries::Noisy),
@@ -145,9 +145,9 @@ fn the_outlier_detector_accepts_a_lasting_change_and_a_daily_pattern_as_normal()
     // A daily batch job at noon may be reported only on the first day, before the pattern is known.
     let batch = |sample: SeriesSample| {
         let is_noon = sample.at.as_millis() / 3_600_000 % 24 == 12;
-        if is_noon { SeriesSample { value: sample.value.plus(number(300.0)), ..sample } } else { sample }
+        if is_noon { SeriesSample { value: sample.value.plus(quantity(300.0)), ..sample } } else { sample }
     };
-    let mut detector = detector("outlier");
+    let mut detector = detector_by_name("outlier");
     let days = CleanSamples::new(CleanSeries::Noisy, 14).take(30 * 288).map(batch);
     let found: Vec<bool> = days.map(|sample| detector.observe(sample).finding.is_some()).collect();
     assert!(found[288..].iter().all(|found| !found), "the batch job is not reported after the first day");
@@ -167,7 +167,7 @@ fn an_outlier_that_fluctuates_around_the_threshold_is_one_finding() {
 }
 
 #[test]
-fn a_short_outlier_needs_a_second_value_unless_it_is_extreme() {
+fn a_single_outlier_is_reported_only_if_it_is_extreme_or_followed_by_another() {
     // The usual distance is 1, so the threshold is 2.
     let table: [(&str, u64, &[f64], &[usize]); 8] = [
         ("one value", 10, &[105.0], &[]),
@@ -184,7 +184,7 @@ fn a_short_outlier_needs_a_second_value_unless_it_is_extreme() {
         let values = usual(1000).chain(values.iter().copied()).chain(usual(10));
         let samples = values.zip(0..).map(|(value, index)| SeriesSample {
             at: UnixMillis::new(1000 * seconds * index),
-            value: number(value),
+            value: quantity(value),
         });
         assert_eq!(finding_indexes("outlier", samples), expected, "{what}");
     }
@@ -260,13 +260,13 @@ type ErrorRatioPhases = &'static [(u64, f64)];
 /// Feeds the burn rate detector one error ratio per minute. If the last sample produces a finding, returns
 /// the burn rate threshold that was exceeded and the length in hours of the long window that exceeded it.
 fn final_burn_finding(steps: ErrorRatioPhases) -> Option<(f64, f64)> {
-    let mut detector = BurnRate::new(number(0.999)).expect("the objective is valid");
+    let mut detector = BurnRate::new(quantity(0.999)).expect("the objective is valid");
     let (mut minute, mut last) = (0, DetectorVerdict::QUIET);
     for (until, share) in steps {
         while minute < *until {
             last = detector.observe(SeriesSample {
                 at: UnixMillis::new(1_700_000_000_000 + 60_000 * minute),
-                value: number(*share),
+                value: quantity(*share),
             });
             minute += 1;
         }
@@ -283,7 +283,7 @@ fn final_burn_finding(steps: ErrorRatioPhases) -> Option<(f64, f64)> {
 }
 
 #[test]
-fn a_burn_rate_finding_needs_both_windows_of_a_pair() {
+fn a_burn_rate_finding_needs_a_high_rate_in_both_the_long_and_the_short_window() {
     const DAY: u64 = 24 * 60;
     let table: [(ErrorRatioPhases, Option<(f64, f64)>); 7] = [
         (&[(DAY, 0.0)], None),
@@ -303,23 +303,23 @@ fn a_burn_rate_finding_needs_both_windows_of_a_pair() {
         assert_eq!(final_burn_finding(steps), expected, "{steps:?}");
     }
     for objective in [-0.5, 0.0, 1.0, 1.5] {
-        assert!(BurnRate::new(number(objective)).is_err(), "{objective}");
+        assert!(BurnRate::new(quantity(objective)).is_err(), "{objective}");
     }
 }
 
 #[test]
 fn a_filling_disk_is_found_four_hours_before_it_is_full() {
     // The value rises by 0.1 every five minutes, or 1.2 per hour, and reaches the limit at sample 1000.
-    let mut limit = LimitForecast::new(number(100.0), DEFAULT_HORIZON);
+    let mut limit = LimitForecast::new(quantity(100.0), DEFAULT_HORIZON);
     let fill = |n: u64| sample_at(n, 0.1 * f64::from(u32::try_from(n).expect("small")));
     let first = (0..1000).find_map(|n| limit.observe(fill(n)).finding.map(|finding| (n, finding)));
     let (index, finding) = first.expect("the disk fills up");
     assert_eq!(index, 1000 - 48);
     let Anomaly::Near { hours, .. } = finding.seen else { panic!("{finding:?}") };
     assert!((hours - 4.0).abs() < 0.01, "{hours}");
-    assert!(finding.to_string().ends_with("reaches 100 in 4.0 h"), "{finding}");
+    assert!(finding.to_string().ends_with("will reach its limit of 100 in 4.0 h"), "{finding}");
 
-    let mut limit = LimitForecast::new(number(100.0), DEFAULT_HORIZON);
+    let mut limit = LimitForecast::new(quantity(100.0), DEFAULT_HORIZON);
     let draining = (0..990).map(|n| sample_at(n, 99.0 - 0.1 * f64::from(u32::try_from(n).expect("small"))));
     assert!(draining.map(|sample| limit.observe(sample)).all(|verdict| verdict.finding.is_none()));
 }
@@ -346,7 +346,7 @@ fn a_queue_is_stalled_when_work_waits_and_nothing_is_completed() {
 
 #[test]
 fn state_size_is_bounded_and_scores_are_between_0_and_1() {
-    for (name, mut detector) in detectors() {
+    for (name, mut detector) in all_detectors() {
         let hard = CleanSamples::new(CleanSeries::Noisy, 9).take(3000).zip(0..).map(
             |(sample, index): (SeriesSample, i64)| {
                 // Values that jump across many orders of magnitude, up to the limits of a quantity.
@@ -369,7 +369,7 @@ fn state_size_is_bounded_and_scores_are_between_0_and_1() {
 
 #[test]
 fn a_restored_detector_behaves_like_the_original() {
-    for (name, mut whole) in detectors() {
+    for (name, mut whole) in all_detectors() {
         let mut resumed = whole.clone();
         for (sample, index) in series_with_offset(CleanSeries::Daily, 7, 900, 950, 70.0).take(1500).zip(0..) {
             if index % 100 == 0 {
@@ -398,7 +398,7 @@ fn digest_scores_and_state(before: &SeriesDetector) -> Digest {
 fn scores_and_state_match_the_golden_digests_on_every_machine() {
     let digest =
         |(name, detector)| format!("{name} {}", &digest_scores_and_state(&detector).to_string()[..23]);
-    assert_eq!(detectors().map(digest), GOLDEN_DIGESTS);
+    assert_eq!(all_detectors().map(digest), GOLDEN_DIGESTS);
 }
 
 /// The expected digest prefixes. They change when a detector's logic or its state encoding changes.

@@ -139,7 +139,8 @@ fn outcome_to_result(
         }
         RequestEffect::Refused { why, .. } => Err(OperatorClientError::Refused(vec![why.clone()])),
         RequestEffect::OrderedBefore { took_effect: false } => {
-            let why = "the same request was refused earlier, and these replicas no longer store the reason".to_owned();
+            let why = "the same request was refused earlier, and these replicas no longer store the reason"
+                .to_owned();
             Err(OperatorClientError::Refused(vec![why]))
         }
     }

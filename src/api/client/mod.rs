@@ -47,7 +47,7 @@ use quorate_knowledge::operator_request::TargetSelection;
 use quorate_runtime::{
     circuit_breaker::CircuitBreakerLimits,
     dependencies::SharedCircuitBreaker,
-    http::client::{HttpClient, HttpResponse, ResponseLimits, end_attempt},
+    http::client::{HttpClient, HttpResponse, ResponseLimits, record_attempt_outcome},
 };
 use quorate_types::{
     CycleNumber, Digest, Envelope, HeadNumber, KeyId, Millis, Shard, TargetId, UnixMillis, from_strict_json,
@@ -626,9 +626,9 @@ async fn get(
     address: &str,
     bounds: ResponseLimits,
 ) -> Result<HttpResponse, SubmitResponse> {
-    let attempt = breaker.ready().await;
+    let attempt = breaker.wait_and_start().await;
     let answer = client.get(address, bounds).await;
-    end_attempt(attempt, &answer);
+    record_attempt_outcome(attempt, &answer);
     match answer {
         Ok(answer) if answer.status.is_success() => Ok(answer),
         Ok(answer) => Err(classify_error(url, &answer)),
@@ -668,9 +668,9 @@ async fn post(
 ) -> Result<HttpResponse, SubmitResponse> {
     let bounds = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_RESPONSE_BYTES };
     let address = format!("{url}/v1/{what}");
-    let attempt = breaker.ready().await;
+    let attempt = breaker.wait_and_start().await;
     let answer = client.post(&address, "application/json", body, bounds).await;
-    end_attempt(attempt, &answer);
+    record_attempt_outcome(attempt, &answer);
     match answer {
         Ok(answer) if answer.status.is_success() => Ok(answer),
         Ok(answer) => Err(classify_error(url, &answer)),

@@ -26,7 +26,7 @@ use quorate_types::{Digest, TargetId};
 
 /// The size limit and timeout for a response that lists all targets. The largest such response is about 300
 /// MB, for 20,000 targets that each have a stop from all 64 operators.
-pub(super) const WHOLE_FLEET_LIMITS: ResponseLimits =
+pub(super) const UNPAGED_RESPONSE_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(60), body_bytes: 512 * 1024 * 1024 };
 
 const PAGE_LIMITS: ResponseLimits =
@@ -108,8 +108,8 @@ impl PageReader {
     ) -> Result<T, SubmitResponse> {
         let body = self.get(path, bounds).await?.body;
         self.read_bytes += body.len();
-        if self.read_bytes > WHOLE_FLEET_LIMITS.body_bytes {
-            let (url, most) = (&self.url, WHOLE_FLEET_LIMITS.body_bytes);
+        if self.read_bytes > UNPAGED_RESPONSE_LIMITS.body_bytes {
+            let (url, most) = (&self.url, UNPAGED_RESPONSE_LIMITS.body_bytes);
             return Err(SubmitResponse::Refused(format!(
                 "{url}{path}: the pages exceed the limit of {most} bytes in total"
             )));
@@ -122,7 +122,7 @@ impl PageReader {
     async fn status(mut self, part: StatusPart) -> Result<StatusSnapshot, SubmitResponse> {
         let mut status: StatusSnapshot = match self.fetch_json("/v1/status/summary", PAGE_LIMITS).await {
             Err(SubmitResponse::Refused(_)) => {
-                return self.fetch_json("/v1/status", WHOLE_FLEET_LIMITS).await;
+                return self.fetch_json("/v1/status", UNPAGED_RESPONSE_LIMITS).await;
             }
             summary => summary?,
         };
@@ -144,7 +144,7 @@ impl PageReader {
                     query = page.next.map(|after| format!("?after={after}"));
                 }
             }
-            StatusPart::Whole => return self.fetch_json("/v1/status", WHOLE_FLEET_LIMITS).await,
+            StatusPart::Whole => return self.fetch_json("/v1/status", UNPAGED_RESPONSE_LIMITS).await,
         }
         Ok(status)
     }
@@ -163,7 +163,7 @@ impl PageReader {
     pub(super) async fn policies(mut self) -> Result<ServedPolicies, SubmitResponse> {
         let mut page: PoliciesPage = match self.fetch_json("/v1/policies/text", PAGE_LIMITS).await {
             Err(SubmitResponse::Refused(_)) => {
-                return self.fetch_json("/v1/policies", WHOLE_FLEET_LIMITS).await;
+                return self.fetch_json("/v1/policies", UNPAGED_RESPONSE_LIMITS).await;
             }
             first => first?,
         };

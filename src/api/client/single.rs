@@ -8,7 +8,7 @@ use std::{collections::VecDeque, fmt, time::Duration};
 use axum::http::StatusCode;
 use serde::{Deserialize, de::DeserializeOwned};
 
-use super::pagination::WHOLE_FLEET_LIMITS;
+use super::pagination::UNPAGED_RESPONSE_LIMITS;
 use crate::{Heads, PlanPage, Plans, ProvenOffences, SeriesList, ServedPolicies, status::StatusSnapshot};
 use quorate_documents::{
     genesis::{MAX_INSTANCES, MAX_POLICIES},
@@ -24,13 +24,13 @@ use quorate_types::{CycleNumber, Digest, Envelope, Epoch, MAX_ENVELOPE_BYTES, Ta
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The size limit for the status of a relay or an agent, which has a few hundred bytes per replica and
 /// target.
-const STATUS_BYTES: usize = 64 * 1024 * 1024;
+const MAX_STATUS_BYTES: usize = 64 * 1024 * 1024;
 /// The size limit for the series list, enough for a million series.
-const SERIES_BYTES: usize = 256 * 1024 * 1024;
+const MAX_SERIES_LIST_BYTES: usize = 256 * 1024 * 1024;
 /// The size limit for one signed plan of a policy in shadow mode. Such a plan is about 3 KiB.
-const ADVICE_BYTES: usize = 16 * 1024;
+const MAX_SHADOW_PLAN_BYTES: usize = 16 * 1024;
 /// The size limit for the evidence list. A committee of 100 has at most a few thousand entries of 250 bytes.
-const OFFENCES_BYTES: usize = 1024 * 1024;
+const MAX_EVIDENCE_LIST_BYTES: usize = 1024 * 1024;
 
 const UNEXPECTED_RESPONSE_PREFIX: &str = "unexpected response: ";
 
@@ -96,12 +96,12 @@ impl ReplicaClient {
         // within the usual timeout. Any response will do, because earlier releases lack this route.
         let probe = ResponseLimits { timeout: TIMEOUT, body_bytes: super::MAX_RESPONSE_BYTES };
         self.client.get(&format!("{}/v1/status/summary", self.url), probe).await?;
-        self.fetch_status_with_limit(WHOLE_FLEET_LIMITS).await
+        self.fetch_status_with_limit(UNPAGED_RESPONSE_LIMITS).await
     }
 
     /// Fetches the status as another type. Relays and agents serve their own formats at the same path.
     pub async fn status_as<T: DeserializeOwned>(&self) -> Result<T, ReplicaClientError> {
-        self.fetch_status_with_limit(ResponseLimits { timeout: TIMEOUT, body_bytes: STATUS_BYTES }).await
+        self.fetch_status_with_limit(ResponseLimits { timeout: TIMEOUT, body_bytes: MAX_STATUS_BYTES }).await
     }
 
     async fn fetch_status_with_limit<T: DeserializeOwned>(
@@ -124,13 +124,14 @@ impl ReplicaClient {
 
     /// Fetches the newest `limit` plans of a target.
     pub async fn plans(&self, target: &TargetId, limit: usize) -> Result<PlanHistory, ReplicaClientError> {
-        let PlanHistory { mut plans, unavailable } = match self.page_backwards(target, limit).await {
-            // Earlier releases reject the parameter `before`.
-            Err(ReplicaClientError::Status { status: StatusCode::BAD_REQUEST, .. }) => {
-                PlanHistory { plans: self.page_forwards(target).await?, unavailable: None }
-            }
-            history => history?,
-        };
+        let PlanHistory { mut plans, unavailable } =
+            match self.fetch_plan_pages_backwards(target, limit).await {
+                // Earlier releases reject the parameter `before`.
+                Err(ReplicaClientError::Status { status: StatusCode::BAD_REQUEST, .. }) => {
+                    PlanHistory { plans: self.fetch_plan_pages_forwards(target).await?, unavailable: None }
+                }
+                history => history?,
+            };
         plans.drain(..plans.len().saturating_sub(limit));
         // The `prev` links show whether the requested plans are complete, whatever the replica reports.
         let mut expected = (plans.len() < limit).then_some(Digest::ZERO);
@@ -145,7 +146,7 @@ impl ReplicaClient {
     }
 
     /// Fetches pages from the newest plan back, until there are at least `limit` plans or no more.
-    async fn page_backwards(
+    async fn fetch_plan_pages_backwards(
         &self,
         target: &TargetId,
         limit: usize,
@@ -169,7 +170,10 @@ impl ReplicaClient {
     }
 
     /// Fetches all plans that a replica of an earlier release serves.
-    async fn page_forwards(&self, target: &TargetId) -> Result<VecDeque<Envelope>, ReplicaClientError> {
+    async fn fetch_plan_pages_forwards(
+        &self,
+        target: &TargetId,
+    ) -> Result<VecDeque<Envelope>, ReplicaClientError> {
         let mut found = VecDeque::new();
         let mut after = CycleNumber::ZERO;
         // An honest replica keeps no more pages than this, and a faulty one could serve pages forever.
@@ -195,15 +199,16 @@ impl ReplicaClient {
     /// these plans advice.
     pub async fn advice(&self) -> Result<Vec<Envelope>, ReplicaClientError> {
         #[derive(Deserialize)]
-        struct AdviceList {
-            advice: Vec<PolicyAdviceEntry>,
+        struct ShadowPlanList {
+            advice: Vec<ShadowPlanEntry>,
         }
         #[derive(Deserialize)]
-        struct PolicyAdviceEntry {
+        struct ShadowPlanEntry {
             envelope: Envelope,
         }
-        let limit = (MAX_POLICIES + MAX_INSTANCES) * ADVICE_BYTES;
-        let AdviceList { advice } = self.fetch_json("/v1/advice", limit, UNEXPECTED_RESPONSE_PREFIX).await?;
+        let limit = (MAX_POLICIES + MAX_INSTANCES) * MAX_SHADOW_PLAN_BYTES;
+        let ShadowPlanList { advice } =
+            self.fetch_json("/v1/advice", limit, UNEXPECTED_RESPONSE_PREFIX).await?;
         Ok(advice.into_iter().map(|entry| entry.envelope).collect())
     }
 
@@ -225,17 +230,18 @@ impl ReplicaClient {
 
     /// Fetches the policies in force.
     pub async fn policies(&self) -> Result<ServedPolicies, ReplicaClientError> {
-        self.fetch_json("/v1/policies", SERIES_BYTES, "").await
+        self.fetch_json("/v1/policies", MAX_SERIES_LIST_BYTES, "").await
     }
 
     /// Fetches the series that the replica has received recently.
     pub async fn series(&self) -> Result<SeriesList, ReplicaClientError> {
-        self.fetch_json("/v1/series", SERIES_BYTES, "").await
+        self.fetch_json("/v1/series", MAX_SERIES_LIST_BYTES, "").await
     }
 
     /// Fetches the list of proven protocol violations by replicas.
     pub async fn offences(&self) -> Result<ProvenOffences, ReplicaClientError> {
-        self.fetch_json("/v1/evidence", OFFENCES_BYTES, "the response is not a list of evidence: ").await
+        self.fetch_json("/v1/evidence", MAX_EVIDENCE_LIST_BYTES, "the response is not a list of evidence: ")
+            .await
     }
 
     /// Fetches the proof of one protocol violation, exactly as the replica serves it.

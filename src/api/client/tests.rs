@@ -101,7 +101,7 @@ fn stop_request() -> OperatorRequest {
     }
 }
 
-fn envelope() -> (Envelope, Digest) {
+fn signed_stop_request() -> (Envelope, Digest) {
     (stop_request().sign(&operator_keys()[0]), Digest::of(&stop_request().to_bytes()))
 }
 
@@ -119,7 +119,10 @@ fn committed_outcome_json(digest: Digest, number: u64) -> Value {
 /// Returns a mock replica that responds to each submitted request with the HTTP status that `taken` returns.
 /// If `number` is set, the replica reports every request as committed, and as reflected in the head with that
 /// number.
-fn replica(taken: impl Fn() -> StatusCode + Clone + Send + Sync + 'static, number: Option<u64>) -> Router {
+fn mock_replica(
+    taken: impl Fn() -> StatusCode + Clone + Send + Sync + 'static,
+    number: Option<u64>,
+) -> Router {
     let take = post(async move || (taken(), Json(json!({"error": "it says no"}))));
     let end = get(async move |Path(digest): Path<Digest>| match number {
         Some(number) => Ok(Json(committed_outcome_json(digest, number))),
@@ -129,7 +132,7 @@ fn replica(taken: impl Fn() -> StatusCode + Clone + Send + Sync + 'static, numbe
 }
 
 async fn deliver(client: &OperatorClient) -> (Result<u64, OperatorClientError>, Vec<SubmitResponse>) {
-    let (envelope, digest) = envelope();
+    let (envelope, digest) = signed_stop_request();
     let mut received = Vec::new();
     let delivered = client
         .deliver(&envelope, digest, &verified_root(), |_, response| received.push(response.clone()))
@@ -142,7 +145,7 @@ async fn a_request_is_retried_on_busy_replicas() {
     let asked = Arc::new(AtomicUsize::new(0));
     let busy = || {
         let asked = Arc::clone(&asked);
-        replica(
+        mock_replica(
             move || match asked.fetch_add(1, Ordering::Relaxed) {
                 0..6 => StatusCode::SERVICE_UNAVAILABLE,
                 _ => StatusCode::ACCEPTED,
@@ -162,11 +165,11 @@ async fn a_request_is_retried_on_busy_replicas() {
 
 #[tokio::test]
 async fn one_malicious_replica_cannot_forge_reject_or_delay_an_outcome() {
-    let honest = || replica(|| StatusCode::ACCEPTED, Some(12));
+    let honest = || mock_replica(|| StatusCode::ACCEPTED, Some(12));
     let liars = [
-        replica(|| StatusCode::ACCEPTED, Some(13)),
-        replica(|| StatusCode::FORBIDDEN, None),
-        replica(|| StatusCode::ACCEPTED, None),
+        mock_replica(|| StatusCode::ACCEPTED, Some(13)),
+        mock_replica(|| StatusCode::FORBIDDEN, None),
+        mock_replica(|| StatusCode::ACCEPTED, None),
         unresponsive_replica(),
     ];
     for liar in liars {
@@ -174,8 +177,8 @@ async fn one_malicious_replica_cannot_forge_reject_or_delay_an_outcome() {
         assert_eq!(deliver(&client).await.0.expect("three replicas agree"), 12);
     }
     // A request that three replicas reject is rejected, even if a malicious replica accepts it.
-    let refuses = || replica(|| StatusCode::CONFLICT, None);
-    let takes = replica(|| StatusCode::ACCEPTED, Some(13));
+    let refuses = || mock_replica(|| StatusCode::CONFLICT, None);
+    let takes = mock_replica(|| StatusCode::ACCEPTED, Some(13));
     let client = client(vec![takes, refuses(), refuses(), refuses()], TIMEOUT).await;
     let refused = deliver(&client).await.0.expect_err("three refuse it");
     assert!(matches!(&refused, OperatorClientError::Refused(words) if words == &["it says no"]), "{refused}");
@@ -188,15 +191,15 @@ fn restarted_replica(took_effect: bool) -> Router {
             "digest": digest, "operator": "ana", "status": "ordered_before", "took_effect": took_effect,
         }))
     };
-    let take = post(async move || reported(envelope().1));
+    let take = post(async move || reported(signed_stop_request().1));
     let end = get(async move |Path(digest): Path<Digest>| reported(digest));
     Router::new().route("/v1/operator-requests", take).route("/v1/operator-requests/{digest}", end)
 }
 
 #[tokio::test]
 async fn restarted_replicas_still_confirm_whether_a_request_took_effect() {
-    let knows = || replica(|| StatusCode::ACCEPTED, Some(12));
-    let (envelope, digest) = envelope();
+    let knows = || mock_replica(|| StatusCode::ACCEPTED, Some(12));
+    let (envelope, digest) = signed_stop_request();
     let root = verified_root();
     // Two replicas report that it took effect. In the first case a third disagrees. In the second case one of
     // the two still has the block.
@@ -241,7 +244,7 @@ async fn a_request_is_retried_after_too_many_requests() {
     let asked = Arc::new(AtomicUsize::new(0));
     let full = || {
         let asked = Arc::clone(&asked);
-        replica(
+        mock_replica(
             move || match asked.fetch_add(1, Ordering::Relaxed) {
                 0..8 => StatusCode::TOO_MANY_REQUESTS,
                 _ => StatusCode::ACCEPTED,
@@ -255,12 +258,13 @@ async fn a_request_is_retried_after_too_many_requests() {
 
 #[tokio::test]
 async fn an_unaccepted_or_uncommitted_request_fails_at_the_deadline() {
-    let busy = || replica(|| StatusCode::SERVICE_UNAVAILABLE, None);
+    let busy = || mock_replica(|| StatusCode::SERVICE_UNAVAILABLE, None);
     let short = Duration::from_millis(500);
     let nobody = client(vec![busy(), busy()], short).await;
     let error = deliver(&nobody).await.0.expect_err("no replica accepts it");
     assert!(matches!(error, OperatorClientError::Unanswered(_)), "{error}");
-    let taken = client(vec![replica(|| StatusCode::ACCEPTED, None), busy()], Duration::from_secs(3)).await;
+    let taken =
+        client(vec![mock_replica(|| StatusCode::ACCEPTED, None), busy()], Duration::from_secs(3)).await;
     let error = deliver(&taken).await.0.expect_err("it is never committed");
     assert!(
         matches!(&error, OperatorClientError::NotCommitted { taken: 1, given: 2, said: response } if response.len() == 1),
@@ -337,7 +341,7 @@ async fn each_refusal_of_a_root_is_reported_once() {
 }
 
 #[tokio::test]
-async fn the_status_of_an_earlier_release_is_read_even_if_it_exceeds_a_page() {
+async fn an_older_replicas_unpaged_status_is_read_even_above_the_page_size_limit() {
     let body =
         serde_json::to_string(&snapshot()).expect("it is JSON") + &" ".repeat(super::MAX_RESPONSE_BYTES);
     let earlier = Router::new().route("/v1/status", get(body));
@@ -348,7 +352,7 @@ async fn the_status_of_an_earlier_release_is_read_even_if_it_exceeds_a_page() {
 }
 
 #[tokio::test]
-async fn policies_in_pages_agree_with_those_of_an_earlier_release() {
+async fn paged_policies_match_the_unpaged_policies_of_an_older_replica() {
     let served = ServedPolicies { status: PoliciesStatus::default(), text: "onetwo".to_owned() };
     let page = async |RawQuery(query): RawQuery| {
         let (text, next) =

@@ -188,7 +188,7 @@ mod telemetry_tests {
     use super::{CommitteeSize, Margin, SourceId};
 
     #[test]
-    fn a_replica_without_telemetry_counts_against_the_margin() {
+    fn a_replica_without_telemetry_lowers_the_number_of_tolerable_failures() {
         let size = CommitteeSize::new(4).expect("a possible size");
         let replicas: Vec<_> = size.indices().collect();
         let lacking = [(replicas[3], [SourceId::new("airflow").expect("a valid name")].into())].into();
@@ -209,10 +209,14 @@ mod tests {
     use quorate_types::{CommitteeSize, ReplicaIndex};
 
     #[test]
-    fn the_margin_names_the_single_failures_that_would_stop_the_cluster() {
+    fn the_fault_margin_lists_the_single_points_of_failure() {
         let cases: [(&str, &[u16], &str); 5] = [
-            ("abcd", &[], "1 more of the replicas can fail without stopping the cluster; 1 more Byzantine replica(s) \
-                 can be tolerated"),
+            (
+                "abcd",
+                &[],
+                "1 more of the replicas can fail without stopping the cluster; 1 more Byzantine replica(s) \
+                 can be tolerated",
+            ),
             (
                 "aabc",
                 &[],
@@ -225,7 +229,11 @@ mod tests {
                 "the failure of any one of r0, r1, r3 stops the cluster; 1 more Byzantine replica(s) \
                      can be tolerated; no votes from r2",
             ),
-            ("abcd", &[1, 2], "the quorum is lost; 1 more Byzantine replica(s) can be tolerated; no votes from r1, r2"),
+            (
+                "abcd",
+                &[1, 2],
+                "the quorum is lost; 1 more Byzantine replica(s) can be tolerated; no votes from r1, r2",
+            ),
             (
                 "aabcdef",
                 &[6],

@@ -199,7 +199,7 @@ mod tests {
     use quorate_plan::{PlanningReport, PolicyDecision, PolicyReport, QuietReason};
 
     #[test]
-    fn a_template_is_blocked_only_when_none_of_its_instances_has_data() {
+    fn a_policy_template_is_blocked_only_when_none_of_its_policies_has_data() {
         let policies = ["plain", "blind@a", "blind@b", "sees@a", "sees@b"].map(|name| {
             let why = if name == "sees@b" { QuietReason::NoSymptom } else { QuietReason::NeverSeen };
             PolicyReport { policy: name.to_owned(), decision: PolicyDecision::Quiet { why } }

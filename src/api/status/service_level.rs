@@ -79,7 +79,7 @@ impl StatusSnapshot {
             unreachable_peers: unreachable.map(|peer| peer.replica.as_str()).collect(),
             peers_not_voting: not_voting.map(|peer| peer.replica.as_str()).collect(),
             unserved_targets: self.targets.iter().filter_map(unserved_target).collect(),
-            unknown_sources: self.sources.iter().filter_map(unknown_source).collect(),
+            unknown_sources: self.sources.iter().filter_map(source_with_data_gap).collect(),
             replicas_without_telemetry: lacking.map(String::as_str).collect(),
             has_unreadable_source: self.margin.as_ref().is_some_and(|it| !it.unseen_sources.is_empty()),
             blocked_policies: self.hindered.iter().map(|it| (it.policy.as_str(), it.by.as_str())).collect(),
@@ -104,7 +104,7 @@ fn unserved_target(line: &TargetStatus) -> Option<UnservedTarget<'_>> {
     })
 }
 
-fn unknown_source(status: &SourceStatus) -> Option<(&SourceId, &str)> {
+fn source_with_data_gap(status: &SourceStatus) -> Option<(&SourceId, &str)> {
     // A replica of an earlier release reports no cause.
     let unheard = status.unheard.then_some("relay_unconfirmed");
     status.source.as_ref().zip(status.unknown.as_ref().map(|unknown| unknown.cause.as_str()).or(unheard))
@@ -198,8 +198,8 @@ mod tests {
     fn the_status_has_a_service_level_and_lists_what_is_missing() {
         let since = Some(UnixMillis::new(900_000));
         let reason = |reason| NotReady { reason, detail: String::new() };
-        type Change = fn(&mut StatusSnapshot);
-        let rows: [(Change, ServiceLevel, &str); 7] = [
+        type StatusMutation = fn(&mut StatusSnapshot);
+        let rows: [(StatusMutation, ServiceLevel, &str); 7] = [
             (|_| {}, ServiceLevel::Full, ""),
             (|status| status.peers[2].connected = false, ServiceLevel::Degraded, "replica r3"),
             (

@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_path_is_open_to_its_scopes_and_to_no_other() {
+    async fn each_path_accepts_only_tokens_with_one_of_its_scopes() {
         let guarded = GuardedRouter::new();
         let scopes = [TokenScope::Ingest, TokenScope::Agent, TokenScope::Operator, TokenScope::Read];
         let secrets = scopes.map(|scope| (scope, Token::generate().expect("random")));
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_exporter_gets_the_rejection_in_its_own_format() {
+    async fn a_rejected_telemetry_request_gets_an_error_in_its_protocols_format() {
         let guarded = GuardedRouter::new();
         let (_, _, body) = guarded.send("/v1/metrics", &[("content-type", "application/json")]).await;
         let body: serde_json::Value = serde_json::from_str(&body).expect("it is JSON");

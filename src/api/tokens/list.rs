@@ -181,7 +181,7 @@ mod tests {
     type AdmissionCase = (&'static str, &'static [TokenScope], u64, Result<(), Denial>);
 
     #[test]
-    fn a_token_is_admitted_only_with_the_scope_and_before_it_expires() {
+    fn a_token_is_accepted_only_with_a_required_scope_and_before_it_expires() {
         let tokens = Tokens(vec![
             token("engine", &[TokenScope::Ingest], None),
             token("both", &[TokenScope::Agent, TokenScope::Read], Some(100)),

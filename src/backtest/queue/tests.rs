@@ -17,7 +17,7 @@ fn queue(jobs: &[(u64, u64)], workers: u32) -> QueuePlant {
 }
 
 #[test]
-fn jobs_start_in_order_and_waits_past_the_bound_are_violations() {
+fn jobs_start_in_order_and_excessive_waits_violate_the_service_level() {
     // With one worker, the second job waits 40 s. The last 10 s exceed the bound and all fall in the second
     // minute.
     let mut queue = queue(&[(0, 70_000), (30_000, 1_000)], 1);
@@ -39,7 +39,7 @@ fn jobs_start_in_order_and_waits_past_the_bound_are_violations() {
 }
 
 #[test]
-fn workers_are_charged_from_their_request_and_are_ready_after_start_up() {
+fn a_worker_incurs_cost_once_requested_but_is_ready_only_after_start_up() {
     let mut queue = queue(&[(0, 1_000)], 0);
     queue.advance(5_000);
     queue.scale_to(2);

@@ -137,8 +137,8 @@ pub async fn measure(setting: &ConsensusBenchConfig) -> Result<ConsensusBenchRes
     let load = Load {
         outstanding: setting.outstanding,
         command_bytes: setting.command_bytes,
-        warm_up_ms: millis(warm_up),
-        measure_ms: millis(setting.measure),
+        warm_up_ms: duration_to_millis(warm_up),
+        measure_ms: duration_to_millis(setting.measure),
     };
     replicas[0].send(&BenchDriverCommand::Load(load)).await?;
     replicas[0].expect_message(&BenchReplicaMessage::Measuring, warm_up).await?;
@@ -154,7 +154,7 @@ pub async fn measure(setting: &ConsensusBenchConfig) -> Result<ConsensusBenchRes
     Ok(compute_results(setting, &before, &after, latency))
 }
 
-fn millis(duration: Duration) -> u64 {
+fn duration_to_millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 

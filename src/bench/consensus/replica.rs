@@ -72,7 +72,7 @@ impl<E> From<TaskEnded> for BenchReplicaError<E> {
 
 /// Returns a replica's key. Benchmark keys need not be secret, because the cluster runs on loopback for a few
 /// seconds and controls nothing.
-fn key(index: u16) -> SecretKey {
+fn replica_secret_key(index: u16) -> SecretKey {
     SecretKey::from_seed(Digest::of_value(&("quorate bench", index)).as_bytes())
 }
 
@@ -99,7 +99,7 @@ pub async fn run<E>(
     };
     let (handles, consensus, links) = start(&seat, listener, addresses)?;
     let sender = links.sender();
-    while !all_linked(&sender) {
+    while !all_peers_connected(&sender) {
         tokio::time::sleep(LINK_POLL).await;
     }
     say(&BenchReplicaMessage::Linked).map_err(BenchReplicaError::Say)?;
@@ -112,17 +112,17 @@ pub async fn run<E>(
     }
 }
 
-type Consensus = JoinHandle<Result<(), JournalError>>;
+type ConsensusTaskHandle = JoinHandle<Result<(), JournalError>>;
 
 fn start<E>(
     seat: &BenchReplicaConfig,
     listener: TcpListener,
     peers: Vec<String>,
-) -> Result<(ConsensusHandles, Consensus, PeerLinks), BenchReplicaError<E>> {
-    let members = (0..seat.replicas).map(|index| key(index).public()).collect();
+) -> Result<(ConsensusHandles, ConsensusTaskHandle, PeerLinks), BenchReplicaError<E>> {
+    let members = (0..seat.replicas).map(|index| replica_secret_key(index).public()).collect();
     let committee = Committee::new(Digest::of(b"quorate bench"), Epoch::new(1), members)?;
     let committee = committee.with_protocol(seat.protocol);
-    let (me, secret) = (ReplicaIndex::new(seat.place), key(seat.place));
+    let (me, secret) = (ReplicaIndex::new(seat.place), replica_secret_key(seat.place));
     let config = Config::new(committee.clone(), me, secret.clone());
     let (opened, _) = task::open(config, &seat.journal, Salt::new([0; SALT_BYTES]))?;
     let (links, inbox) = PeerLinks::start(LinksConfig {
@@ -142,7 +142,7 @@ fn start<E>(
     Ok((handles, consensus, links))
 }
 
-fn all_linked(links: &LinkSender) -> bool {
+fn all_peers_connected(links: &LinkSender) -> bool {
     links.status().peers.iter().all(|link| link.sending_since.is_some() && link.receiving_since.is_some())
 }
 

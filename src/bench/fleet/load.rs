@@ -115,7 +115,7 @@ pub(super) fn gauge_requests(
 #[cfg(test)]
 mod tests {
     use super::{FleetShape, LOW_BACKLOG, POINTS_PER_REQUEST, RequestBodies, backlog_requests};
-    use crate::ingest::PROTOBUF;
+    use crate::ingest::PROTOBUF_CONTENT_TYPE;
     use quorate_config::{GenesisDefaults, PolicyFile};
     use quorate_documents::{fixtures::agent_key, rules::Rules};
     use quorate_ingest::otlp;
@@ -142,7 +142,7 @@ mod tests {
         let counts = [0, 1].map(|request| {
             let batch = otlp::decode(
                 bodies.body_at(request, UnixMillis::new(1_800_000_000_000)),
-                Some(PROTOBUF),
+                Some(PROTOBUF_CONTENT_TYPE),
                 None,
             )
             .expect("it is OTLP");

@@ -20,7 +20,7 @@ use quorate_runtime::clock::wall_clock;
 use quorate_store::StorageBudget;
 use quorate_types::{Millis, WindowIndex};
 
-const QUEUES: usize = 2;
+const QUEUES_PER_POOL: usize = 2;
 
 /// The maximum time after the end of a window that the benchmark waits for the window to be stored in
 /// Postgres.
@@ -44,7 +44,7 @@ pub struct DatabaseGrowth {
 }
 
 pub(super) async fn measure_growth(setting: &FleetBenchConfig) -> Result<DatabaseGrowth, FleetError> {
-    let (series, mut random) = (setting.targets * QUEUES, BenchRng::new(1));
+    let (series, mut random) = (setting.targets * QUEUES_PER_POOL, BenchRng::new(1));
     // The values stay below the policy's threshold.
     let mut value =
         || Value::AsDouble(-f64::from(u32::try_from(random.next() >> 32).expect("32 bits")) / 4_297.0);
@@ -56,7 +56,7 @@ pub(super) async fn measure_growth(setting: &FleetBenchConfig) -> Result<Databas
         let (mut sizes, mut next) = (Vec::new(), first);
         while sizes.last().is_none_or(|(window, _)| *window < last) {
             if next <= last && wall_clock() >= WindowIndex::new(next).start(WINDOW) {
-                let mut sample = || gauge_requests(0..setting.targets, QUEUES, &mut value);
+                let mut sample = || gauge_requests(0..setting.targets, QUEUES_PER_POOL, &mut value);
                 fleet.post(&mut sample().concat(sample()), WindowIndex::new(next)).await?;
                 next += 1;
             }
@@ -85,6 +85,9 @@ pub(super) async fn measure_growth(setting: &FleetBenchConfig) -> Result<Databas
 impl fmt::Display for DatabaseGrowth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (per_day, most) = (self.bytes_per_day / 1_000_000, self.most_bytes / 1_000_000_000);
-        write!(f, "{per_day} MB per day; the oldest day of data is dropped before the database reaches {most} GB")
+        write!(
+            f,
+            "{per_day} MB per day; the oldest day of data is dropped before the database reaches {most} GB"
+        )
     }
 }

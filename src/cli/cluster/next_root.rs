@@ -31,7 +31,7 @@ use crate::{
         protocol,
         roots::predicted_refusal,
         runtime::run_async,
-        signing::{add_signature_to_file, file_refusal, parse_fingerprint, read_draft},
+        signing::{add_signature_to_file, invalid_file_failure, parse_fingerprint, read_draft},
     },
     output::CliOutput,
 };
@@ -39,7 +39,7 @@ use quorate_config::{ReplicaFlags, draft::Draft, key_file::read_secret_key};
 use quorate_documents::root::VerifiedRoot;
 use quorate_types::{Digest, Epoch, Protocol};
 
-const PROPOSE: &str = "\
+const PROPOSE_HELP: &str = "\
 Examples:
   quorate cluster propose next.toml
       write the current membership to next.toml; if the file exists, list its changes
@@ -71,7 +71,7 @@ pub(crate) enum MembershipCommand {
         replicas: ReplicaQueryArgs,
     },
     /// Write the current membership to a draft, or list the changes in a draft
-    #[command(after_help = PROPOSE)]
+    #[command(after_help = PROPOSE_HELP)]
     Propose {
         /// The draft file; it is created if it does not exist
         file: PathBuf,
@@ -267,14 +267,13 @@ pub(crate) fn sign(
     let before = read_root(after)?;
     let next = read_draft(draft)?.next_root(&before).map_err(draft_failure)?;
     if let Some(why) = predicted_refusal(&before, &next) {
-        return Err(
-            file_refusal(draft, why).with_hint("change the draft, and run `quorate cluster propose` again")
-        );
+        return Err(invalid_file_failure(draft, why)
+            .with_hint("change the draft, and run `quorate cluster propose` again"));
     }
     let envelope = add_signature_to_file(root, &next, fingerprint, |earlier| {
         let key = read_secret_key(owner_key).map_err(Failure::refused)?;
         next.sign_as_successor(before.as_predecessor(), earlier, &key)
-            .map_err(|error| file_refusal(root, error))
+            .map_err(|error| invalid_file_failure(root, error))
     })?;
     output.event(&RootSigningProgress::new(root, &before, &next, &envelope))?;
     Ok(ExitCode::Done)

@@ -144,8 +144,10 @@ impl ClusterConnection {
             .await
             .map_err(operator_client_failure)?;
         let too_old = || {
-            Failure::refused(anyhow::anyhow!("this cluster runs rules version 1, which does not track replica conduct"))
-                .with_hint("start an epoch with rules 2: `quorate cluster propose --help`")
+            Failure::refused(anyhow::anyhow!(
+                "this cluster runs rules version 1, which does not track replica conduct"
+            ))
+            .with_hint("start an epoch with rules 2: `quorate cluster propose --help`")
         };
         Ok((overview.ok_or_else(too_old)?, output))
     }

@@ -53,7 +53,7 @@ impl RootFiles {
             } else {
                 roots.append_successor(&bytes)
             };
-            added.map_err(|error| file_refusal(path, error))?;
+            added.map_err(|error| invalid_file_failure(path, error))?;
         }
         Ok(roots)
     }
@@ -69,7 +69,7 @@ pub(crate) fn verify_in_any_epoch<T, E: fmt::Display>(
         |error| roots.earlier_roots().iter().find_map(|root| verify(root.committee()).ok()).ok_or(error);
     verify(roots.newest().committee())
         .or_else(earlier)
-        .map_err(|error| file_refusal(path, error).with_hint(missing_roots_hint(roots)))
+        .map_err(|error| invalid_file_failure(path, error).with_hint(missing_roots_hint(roots)))
 }
 
 /// Returns the hint to print if a document does not verify against any of these roots.
@@ -115,6 +115,6 @@ pub(crate) fn predicted_refusal(before: &VerifiedRoot, next: &Root) -> Option<St
     Some(format!("the replicas would refuse this root: {refusal}"))
 }
 
-fn file_refusal(path: &Path, error: impl fmt::Display) -> Failure {
+fn invalid_file_failure(path: &Path, error: impl fmt::Display) -> Failure {
     Failure::refused(anyhow::anyhow!("{}: {error}", path.display()))
 }

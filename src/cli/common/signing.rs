@@ -42,13 +42,14 @@ pub(crate) fn add_signature_to_file(
             .with_hint("review the changes to the draft, then compare the fingerprint again"));
     }
     if let Some(why) = expiry_warning(root) {
-        return Err(file_refusal(file, why)
+        return Err(invalid_file_failure(file, why)
             .with_hint("set a later `expires` in the draft, and compare the fingerprint again"));
     }
     let earlier = match fs::read(file) {
-        Ok(bytes) => {
-            Some(Envelope::from_json(&text_file::to_utf8(bytes)).map_err(|error| file_refusal(file, error))?)
-        }
+        Ok(bytes) => Some(
+            Envelope::from_json(&text_file::to_utf8(bytes))
+                .map_err(|error| invalid_file_failure(file, error))?,
+        ),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => {
             return Err(Failure::failed(anyhow::Error::new(error).context(file.display().to_string())));
@@ -65,7 +66,7 @@ pub(crate) fn read_draft(file: &Path) -> Result<Draft, Failure> {
     draft.ok_or_else(|| Failure::failed(anyhow::anyhow!("{}: there is no such file", file.display())))
 }
 
-pub(crate) fn file_refusal(file: &Path, error: impl fmt::Display) -> Failure {
+pub(crate) fn invalid_file_failure(file: &Path, error: impl fmt::Display) -> Failure {
     Failure::refused(anyhow::anyhow!("{}: {error}", file.display()))
 }
 

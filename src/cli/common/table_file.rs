@@ -18,7 +18,7 @@ use crate::output::STDIO_PATH;
 const MAX_BYTES: u64 = 512 * 1024 * 1024;
 
 /// The magic bytes at the start of every gzip stream.
-const GZIP: &[u8] = &[0x1f, 0x8b];
+const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
 
 /// Returns the file's contents, decompressed if needed.
 pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
@@ -41,7 +41,7 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
 fn read_decompressed(file: impl Read) -> io::Result<Vec<u8>> {
     let mut file = BufReader::new(file);
     let mut bytes = Vec::new();
-    if file.fill_buf()?.starts_with(GZIP) {
+    if file.fill_buf()?.starts_with(GZIP_MAGIC) {
         MultiGzDecoder::new(file).take(MAX_BYTES + 1).read_to_end(&mut bytes)?;
     } else {
         file.take(MAX_BYTES + 1).read_to_end(&mut bytes)?;

@@ -35,7 +35,7 @@ const BUNDLE_ENDPOINTS: [(&str, &str); 5] = [
 ];
 
 /// The number of bytes copied from the end of each log.
-const LOG_BYTES: u64 = 10 * 1024 * 1024;
+const LOG_TAIL_BYTES: u64 = 10 * 1024 * 1024;
 
 /// The maximum size of a response. A list of 10,000 series takes a few MiB.
 const MAX_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
@@ -143,9 +143,9 @@ async fn write_debug_bundle(arguments: BundleArguments, output: CliOutput) -> Re
 fn read_tail(path: &Path) -> std::io::Result<String> {
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();
-    file.seek(SeekFrom::Start(length.saturating_sub(LOG_BYTES)))?;
+    file.seek(SeekFrom::Start(length.saturating_sub(LOG_TAIL_BYTES)))?;
     let mut bytes = Vec::new();
-    file.take(LOG_BYTES).read_to_end(&mut bytes)?;
+    file.take(LOG_TAIL_BYTES).read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 

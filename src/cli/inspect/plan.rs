@@ -18,7 +18,7 @@ use crate::{
     output::CliOutput,
 };
 use approve::ApprovalDecision;
-use source::{BundleSource, PlanName, fetch};
+use source::{BundleSource, PlanName, fetch_plan_and_bundle};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -107,13 +107,13 @@ pub fn run(arguments: PlanArgs, output: CliOutput) -> Result<ExitCode, Failure> 
     match arguments.command {
         PlanCommand::List(arguments) => run_async(super::plans::run(arguments, output)),
         PlanCommand::Explain { plan: PlanInputArgs { source, plan }, target } => {
-            explain::run(&source.get(plan.as_deref())?, target.as_deref(), output)
+            explain::run(&source.load_bundle(plan.as_deref())?, target.as_deref(), output)
         }
         PlanCommand::Replay(PlanInputArgs { source, plan }) => {
-            replay::run(&source.get(plan.as_deref())?, output)
+            replay::run(&source.load_bundle(plan.as_deref())?, output)
         }
         PlanCommand::Evidence(SaveBundleArgs { source, write }) => {
-            run_async(async { fetch(&source).await?.write(&write, output) })
+            run_async(async { fetch_plan_and_bundle(&source).await?.write(&write, output) })
         }
         PlanCommand::Approve(word) => {
             run_async(approve::run(word.name, ApprovalDecision::Approve, word.operator, output))

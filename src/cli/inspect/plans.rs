@@ -125,8 +125,9 @@ fn parse_heads(url: &str, heads: Vec<Envelope>, roots: Option<&Roots>) -> Result
         Some(roots) => Certified::<Head>::verify_with_any_committee(&envelope.to_json(), roots.committees())
             .map(|certified| certified.document().clone())
             .map_err(Failure::refused),
-        None => from_strict_json(envelope.unverified_body())
-            .map_err(|error| Failure::failed(anyhow::anyhow!("{url}/v1/heads: the response is not a valid head: {error}"))),
+        None => from_strict_json(envelope.unverified_body()).map_err(|error| {
+            Failure::failed(anyhow::anyhow!("{url}/v1/heads: the response is not a valid head: {error}"))
+        }),
     };
     heads.into_iter().map(head).collect()
 }
@@ -329,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_line_shows_the_mode_from_the_newest_head_and_who_stopped_it() {
+    fn a_target_line_shows_the_newest_mode_and_who_stopped_the_target() {
         let mut status = pool_target_status();
         for (mode, word) in [(Mode::Act, "active"), (Mode::Hold, "hold"), (Mode::Revoked, "revoked")] {
             let line = TargetSummaryLine::new(&status, &[head(7, mode)], true).to_string();

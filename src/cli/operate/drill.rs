@@ -17,7 +17,7 @@ use crate::{
 };
 use quorate_api::status::{DrillMeasurements, DrillReport};
 use quorate_knowledge::conduct::{ConductOverview, Drill, DrillEnd, DrillFault, Motion};
-use quorate_runtime::{config_file::parse_span, lifecycle::wait_for_shutdown_request};
+use quorate_runtime::{config_file::parse_duration_text, lifecycle::wait_for_shutdown_request};
 use quorate_types::{Digest, Millis, ReplicaIndex, format_duration};
 
 const EXAMPLES: &str = "\
@@ -87,7 +87,7 @@ struct DrillDelayArgs {
 }
 
 fn parse_duration(text: &str) -> Result<Millis, &'static str> {
-    parse_span(text).ok_or("expected a duration such as 200ms, 30s or 2m")
+    parse_duration_text(text).ok_or("expected a duration such as 200ms, 30s or 2m")
 }
 
 /// Starts the drill, waits for it to end and prints the report.

@@ -128,9 +128,10 @@ async fn apply(arguments: ApplyArguments, output: CliOutput) -> Result<ExitCode,
     }
     session.commit(wanted.request()).await.map_err(|failure| {
         if wanted.lacks_removed && failure.code() == ExitCode::Refused {
-            failure
-                .with_hint("if the file adds a target that was removed earlier, upgrade the replicas first: they \
-                     could not report which targets were removed")
+            failure.with_hint(
+                "if the file adds a target that was removed earlier, upgrade the replicas first: they \
+                     could not report which targets were removed",
+            )
         } else {
             failure
         }

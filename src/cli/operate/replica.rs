@@ -189,7 +189,9 @@ async fn show(
     let ClusterConnection { client, root, .. } = &replicas;
     if root.committee().key(replica).is_none() {
         let last = root.committee().size().replicas() - 1;
-        return Err(Failure::usage(anyhow::anyhow!("unknown replica {replica}: the replicas are r0 to r{last}")));
+        return Err(Failure::usage(anyhow::anyhow!(
+            "unknown replica {replica}: the replicas are r0 to r{last}"
+        )));
     }
     let case = match client.fetch_conduct_case(replica, root, progress_callback(output)).await {
         Ok(case) => case,

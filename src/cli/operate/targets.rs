@@ -123,7 +123,9 @@ struct EngineConnectionArgs {
 pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let TargetsCommand::Discover(asked) = arguments.command;
     if asked.namespace.is_some() && asked.engine != EngineKind::Kubernetes {
-        return Err(Failure::usage(anyhow!("--namespace applies only to Kubernetes; for other engines, select targets with --only PATTERN")));
+        return Err(Failure::usage(anyhow!(
+            "--namespace applies only to Kubernetes; for other engines, select targets with --only PATTERN"
+        )));
     }
     let before = PolicyFile::read(&asked.file).map_err(Failure::configuration)?;
     let api = asked.access.open(asked.engine).await?;
@@ -134,7 +136,8 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
             "--only must match full target names, which start with {}/ followed by the kind of target",
             asked.prefix()
         );
-        return Err(Failure::usage(error).with_hint("`quorate targets discover --help` lists the formats of target names"));
+        return Err(Failure::usage(error)
+            .with_hint("`quorate targets discover --help` lists the formats of target names"));
     }
     let file = asked.file.display().to_string();
     let mut text = text_file::read(&asked.file).context(file.clone()).map_err(Failure::configuration)?;
@@ -143,7 +146,7 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
         let proposal = listing.propose(
             ConfigText { file: &file, text: &text },
             |id| asked.in_scope(id),
-            &asked.table_keys(),
+            &asked.owner_and_agent_toml(),
         );
         let proposal = proposal.map_err(Failure::configuration)?;
         output.event(&DiscoveryReport::from_proposal(&listing.prefix, &proposal))?;
@@ -161,7 +164,8 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
     if after.outline() == before.outline() {
         output.human_line(format_args!("{file} needs no change"))?;
     } else if !asked.write {
-        output.human_line(format_args!("nothing was changed; pass --write to save these changes to {file}"))?;
+        output
+            .human_line(format_args!("nothing was changed; pass --write to save these changes to {file}"))?;
     } else if loses_most && !asked.force {
         return Err(Failure::refused(anyhow!(
             "nothing was written, because the engine no longer lists most of the file's targets of one \
@@ -210,7 +214,7 @@ impl DiscoverArgs {
         any(&self.only) && !any(&self.except) && self.namespace.as_ref().is_none_or(is_within)
     }
 
-    fn table_keys(&self) -> String {
+    fn owner_and_agent_toml(&self) -> String {
         let owner = self.owner.iter().map(|owner| format!("owner = {}\n", serde_json::json!(owner)));
         owner.chain(self.agent.map(|key| format!("agent = \"{key}\"\n"))).collect()
     }

@@ -124,7 +124,8 @@ pub async fn run(arguments: RelayArgs, output: CliOutput) -> Result<ExitCode, Fa
     let mut names = BTreeSet::new();
     if let Some(twice) = arguments.replicas.iter().find(|replica| !names.insert(&replica.name)) {
         let error = anyhow::anyhow!("--to names the replica {} twice", twice.name);
-        return Err(Failure::usage(error).with_hint("name each replica once, or give each address a different name with a NAME= prefix"));
+        return Err(Failure::usage(error)
+            .with_hint("name each replica once, or give each address a different name with a NAME= prefix"));
     }
     let addresses: Vec<String> = arguments.replicas.iter().map(|replica| replica.address.clone()).collect();
     let client = arguments.reach.client(&addresses)?;
@@ -271,8 +272,8 @@ mod tests {
             assert_eq!(parsed(text), is(name, address), "{text}");
         }
         for (text, reported) in [
-            ("a b=http://127.0.0.1:8101", "\"a b\" is not a name"),
-            ("=http://127.0.0.1:8101", "\"\" is not a name"),
+            ("a b=http://127.0.0.1:8101", "\"a b\" is not a valid replica name"),
+            ("=http://127.0.0.1:8101", "\"\" is not a valid replica name"),
             ("r0=127.0.0.1:8101", "expected an address"),
             ("ftp://127.0.0.1", "expected an address"),
         ] {

@@ -90,8 +90,10 @@ fn check(path: &Path) -> Result<ConfigCheckReport, Failure> {
     let (targets, policies) = (policy.targets().count(), policy.outline().declarations().count());
     let mut warnings = CoverageReport::from_genesis(policy.outline(), None).warnings;
     if targets == 0 && policies == 0 {
-        warnings
-            .push("the file has no targets and no policies; `quorate config example` prints an example file".to_owned());
+        warnings.push(
+            "the file has no targets and no policies; `quorate config example` prints an example file"
+                .to_owned(),
+        );
     }
     Ok(ConfigCheckReport {
         targets,

@@ -90,8 +90,11 @@ pub fn run(arguments: &InitArgs, output: CliOutput) -> Result<ExitCode, Failure>
     let policies = PolicyFile::read(&arguments.policy).map_err(Failure::configuration)?;
     check_parameters(policies.parameters()).map_err(bootstrap_failure)?;
     let addresses = if arguments.replica.is_empty() {
-        let local = local_addresses(arguments.replicas, arguments.base_port)
-            .ok_or_else(|| Failure::usage(anyhow::anyhow!("--base-port is too high: there are not enough ports above it for all replicas")))?;
+        let local = local_addresses(arguments.replicas, arguments.base_port).ok_or_else(|| {
+            Failure::usage(anyhow::anyhow!(
+                "--base-port is too high: there are not enough ports above it for all replicas"
+            ))
+        })?;
         local.into_iter().map(|(peer, http)| (peer.to_string(), http)).collect()
     } else {
         arguments.replica.clone()

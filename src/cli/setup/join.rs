@@ -74,7 +74,9 @@ pub fn run(arguments: &JoinArgs, output: CliOutput) -> Result<ExitCode, Failure>
             (_, Some(next), Some(genesis)) => JoinInputs::from_next_root(&root, next, genesis)?,
             (Some(draft), _, _) => JoinInputs::from_draft(draft, &root)?,
             (None, _, _) => {
-                return Err(Failure::usage(anyhow::anyhow!("give either a draft file, or both --next-root and --genesis")));
+                return Err(Failure::usage(anyhow::anyhow!(
+                    "give either a draft file, or both --next-root and --genesis"
+                )));
             }
         };
     let appointed = next.as_ref().unwrap_or(&root);

@@ -15,7 +15,9 @@ use crate::{
     common::{
         cluster::read_envelope,
         roots::expiry_warning,
-        signing::{add_signature_to_file, file_refusal, format_fingerprint, parse_fingerprint, read_draft},
+        signing::{
+            add_signature_to_file, format_fingerprint, invalid_file_failure, parse_fingerprint, read_draft,
+        },
     },
     output::CliOutput,
 };
@@ -101,7 +103,7 @@ pub fn run(arguments: RootArgs, output: CliOutput) -> Result<ExitCode, Failure> 
 fn show(file: &Path) -> Result<RootSummary, Failure> {
     let is_root = file.extension().is_some_and(|extension| extension == "json");
     if is_root {
-        let (root, envelope) = read_unverified(file)?;
+        let (root, envelope) = read_unverified_root(file)?;
         return Ok(RootSummary::new(
             &root,
             None,
@@ -125,29 +127,30 @@ fn sign(
     let root = read_draft(draft)?.root().map_err(draft_failure)?;
     let envelope = add_signature_to_file(file, &root, fingerprint, |earlier| {
         let key = read_secret_key(owner_key).map_err(Failure::refused)?;
-        root.sign(earlier, &key).map_err(|error| file_refusal(file, error))
+        root.sign(earlier, &key).map_err(|error| invalid_file_failure(file, error))
     })?;
     output.event(&RootSignatureStatus::new(file, &root, &envelope))?;
     Ok(ExitCode::Done)
 }
 
 fn check(file: &Path, output: CliOutput) -> Result<ExitCode, Failure> {
-    let (root, envelope) = read_unverified(file)?;
+    let (root, envelope) = read_unverified_root(file)?;
     let signed = RootSignatureStatus::new(file, &root, &envelope);
     expiry_warning(&root).map_or(Ok(()), |warning| output.warn(warning))?;
     if !signed.is_enough {
         output.event(&signed)?;
         return Ok(ExitCode::Degraded);
     }
-    VerifiedRoot::verify_pinned(&envelope.to_json()).map_err(|error| file_refusal(file, error))?;
+    VerifiedRoot::verify_pinned(&envelope.to_json()).map_err(|error| invalid_file_failure(file, error))?;
     output.event(&signed)?;
     Ok(ExitCode::Done)
 }
 
-fn read_unverified(file: &Path) -> Result<(Root, Envelope), Failure> {
+fn read_unverified_root(file: &Path) -> Result<(Root, Envelope), Failure> {
     let bytes = read_envelope(file)?;
-    let envelope = Envelope::from_json(&bytes).map_err(|error| file_refusal(file, error))?;
-    let root = from_strict_json(envelope.unverified_body()).map_err(|error| file_refusal(file, error))?;
+    let envelope = Envelope::from_json(&bytes).map_err(|error| invalid_file_failure(file, error))?;
+    let root =
+        from_strict_json(envelope.unverified_body()).map_err(|error| invalid_file_failure(file, error))?;
     Ok((root, envelope))
 }
 

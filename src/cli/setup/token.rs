@@ -153,9 +153,8 @@ fn write_token_to_new_file<'a>(path: &'a PathBuf, token: &Token) -> Result<&'a P
 fn token_file_failure(error: TokenFileError) -> Failure {
     match &error {
         TokenFileError::Unknown { .. } | TokenFileError::TooMany(_) => Failure::failed(error),
-        TokenFileError::Twice { .. } => {
-            Failure::failed(error).with_hint("choose another name, or revoke the existing token with this name")
-        }
+        TokenFileError::Twice { .. } => Failure::failed(error)
+            .with_hint("choose another name, or revoke the existing token with this name"),
         TokenFileError::Missing(_)
         | TokenFileError::Io { .. }
         | TokenFileError::Secret(_)

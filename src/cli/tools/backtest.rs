@@ -34,7 +34,7 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_plan::{PolicyDecision, PolicyReport};
-use quorate_runtime::{config_file::parse_span, lifecycle::wait_for_shutdown_request};
+use quorate_runtime::{config_file::parse_duration_text, lifecycle::wait_for_shutdown_request};
 use quorate_types::{Digest, Millis, TargetId};
 
 const EXAMPLES: &str = "\
@@ -127,7 +127,7 @@ struct JobTime {
 
 fn parse_duration(text: &str) -> Result<Millis, String> {
     let form = || "expected a duration with a unit, such as 500ms, 10s, 15m or 1h".to_owned();
-    parse_span(text).filter(|span| *span > Millis::ZERO).ok_or_else(form)
+    parse_duration_text(text).filter(|span| *span > Millis::ZERO).ok_or_else(form)
 }
 
 /// Parses a job time such as `0.5` or `ContextTokens=0.5`, in milliseconds with at most three decimal places.
@@ -158,7 +158,8 @@ pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Fail
         return run_queue(arguments, &genesis, settings, output);
     }
     if arguments.queue.arrivals.is_some() || arguments.queue.compare {
-        let what = "--arrivals and --compare work only with the built-in simulated system: pass --plant queue";
+        let what =
+            "--arrivals and --compare work only with the built-in simulated system: pass --plant queue";
         return Err(Failure::usage(anyhow::anyhow!(what)));
     }
     let mut plant = ProcessPlant::start(&arguments.plant, arguments.time_out).map_err(|error| {

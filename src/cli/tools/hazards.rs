@@ -94,7 +94,9 @@ pub fn run(arguments: &HazardsArgs, output: CliOutput) -> Result<ExitCode, Failu
     output.record(&json!({"summary": {"events": count, "runs": runs, "datasets": datasets, "hazards": found, "flaws": flaws}}))?;
     let is_incomplete = flaws.iter().any(|flawed| HAZARD_HIDING_FLAWS.contains(&flawed.flaw));
     if arguments.check && is_incomplete {
-        output.human_line("the check fails, because part of the input was skipped and could contain a hazard")?;
+        output.human_line(
+            "the check fails, because part of the input was skipped and could contain a hazard",
+        )?;
     }
     Ok(if arguments.check && (found > 0 || is_incomplete) { ExitCode::Degraded } else { ExitCode::Done })
 }
@@ -151,7 +153,9 @@ impl LineageRecording {
                 let mut bounded = input.take(MAX_DOCUMENT_BYTES);
                 let text = text_file::read_from(&mut bounded);
                 if bounded.limit() == 0 {
-                    return Err(io::Error::other("the file is UTF-16 and larger than 256 MiB; save it as UTF-8"));
+                    return Err(io::Error::other(
+                        "the file is UTF-16 and larger than 256 MiB; save it as UTF-8",
+                    ));
                 }
                 input = Box::new(io::Cursor::new(text?));
             }
@@ -182,13 +186,15 @@ impl LineageRecording {
             };
             match is_indented.then(documents).flatten() {
                 Some(documents) => {
-                    documents.iter().for_each(|it| self.add(it.get().as_bytes(), &path.display()));
+                    documents
+                        .iter()
+                        .for_each(|it| self.add_events_from_document(it.get().as_bytes(), &path.display()));
                 }
                 // Parse line by line. This also handles a truncated first line that looked like the start of
                 // a document.
                 None => {
                     for (line, text) in (line..).zip(text.split(|byte| *byte == b'\n')) {
-                        self.add(text, &format_args!("{}:{line}", path.display()));
+                        self.add_events_from_document(text, &format_args!("{}:{line}", path.display()));
                     }
                 }
             }
@@ -196,7 +202,7 @@ impl LineageRecording {
         Ok(())
     }
 
-    fn add(&mut self, document: &[u8], location: &dyn Display) {
+    fn add_events_from_document(&mut self, document: &[u8], location: &dyn Display) {
         if document.trim_ascii().is_empty() {
             return;
         }
@@ -218,7 +224,7 @@ mod tests {
     use super::{Flaw, LineageRecording, fs, json};
 
     #[test]
-    fn exports_are_read_recursively_and_skipped_entries_are_counted() {
+    fn event_files_are_read_recursively_and_skipped_entries_are_counted() {
         let home = tempfile::tempdir().expect("a directory for the test");
         let (top, below) = (home.path(), home.path().join("2026/03"));
         let event = json!({"eventTime": "2026-03-01T12:00:00Z", "run": {"runId": "a"}, "job": {"namespace": "n", "name": "j"}});

@@ -30,7 +30,7 @@ const REQUEST_LIMITS: ResponseLimits =
 const MAX_IN_FLIGHT: usize = 16;
 
 /// The number of consecutive unanswered requests after which the endpoint is considered down.
-const GIVE_UP_AFTER: u64 = 20;
+const MAX_UNANSWERED_REQUESTS: u64 = 20;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -81,11 +81,11 @@ impl ReplaySpeedFactor {
         }
     }
 
-    fn shorten_nanos(self, span: i128) -> i128 {
+    fn scale_nanos(self, span: i128) -> i128 {
         span * 1_000 / i128::from(self.milli)
     }
 
-    fn shorten(self, span: Millis) -> Duration {
+    fn scale_duration(self, span: Millis) -> Duration {
         Duration::from_micros(span.as_millis().saturating_mul(1_000_000) / u64::from(self.milli))
     }
 }
@@ -113,14 +113,14 @@ impl TimeShift {
     /// Maps a recorded timestamp to replay time. A result before 1970 is clamped to 1 ns, because zero means
     /// "unknown".
     fn map(self, time: u64) -> u64 {
-        let span = self.speed.shorten_nanos(i128::from(time) - i128::from(self.first));
+        let span = self.speed.scale_nanos(i128::from(time) - i128::from(self.first));
         u64::try_from((i128::from(self.started) + span).max(1)).unwrap_or(u64::MAX)
     }
 }
 
 /// Estimates when the first request arrived on the recording's clock, using the fact that no sample is newer
 /// than its request's arrival.
-fn first_arrival(requests: &[RecordedRequest]) -> Option<u64> {
+fn estimate_first_request_time(requests: &[RecordedRequest]) -> Option<u64> {
     let arrival = |request: &RecordedRequest| {
         let batch = decode_recorded(request).ok()?;
         let newest = batch.points().map(|point| point.sample.time.as_nanos()).max()?;
@@ -143,7 +143,7 @@ pub async fn run(arguments: ReplayOtlpArgs, output: CliOutput) -> Result<ExitCod
     let mut requests = recording::read(&recording).map_err(Failure::failed)?;
     requests.retain(RecordedRequest::is_metrics);
     requests.sort_by_key(|request| request.received_at_ms);
-    let Some(first) = first_arrival(&requests) else {
+    let Some(first) = estimate_first_request_time(&requests) else {
         let error = anyhow::anyhow!("{} contains no readable metrics request", recording.display());
         return Err(Failure::failed(error));
     };
@@ -192,7 +192,7 @@ impl Replay {
         let (all, last) = (requests.len(), requests.last().map_or(0, |request| request.received_at_ms));
         let mut next_mark = 10;
         for (number, request) in requests.into_iter().enumerate() {
-            let due = self.shift.speed.shorten(Millis::new(request.received_at_ms));
+            let due = self.shift.speed.scale_duration(Millis::new(request.received_at_ms));
             let elapsed = Duration::from_millis(self.clock.elapsed().as_millis());
             tokio::time::sleep(due.saturating_sub(elapsed)).await;
             let received_at_ms = request.received_at_ms;
@@ -232,7 +232,7 @@ impl Replay {
                 self.unanswered += 1;
                 // Fail fast if the first request gets no response, because the endpoint is probably not
                 // running.
-                if self.summary.requests == 1 || self.unanswered >= GIVE_UP_AFTER {
+                if self.summary.requests == 1 || self.unanswered >= MAX_UNANSWERED_REQUESTS {
                     let next = "is `quorate dev`, a relay or a replica running at that address?";
                     return Err(Failure::failed(error).with_hint(next));
                 }
@@ -266,7 +266,11 @@ struct ReplayProgress {
 
 impl fmt::Display for ReplayProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "replay: {} s of the recording played, {} of {} requests sent", self.recorded_s, self.sent, self.of)
+        write!(
+            f,
+            "replay: {} s of the recording played, {} of {} requests sent",
+            self.recorded_s, self.sent, self.of
+        )
     }
 }
 
@@ -312,7 +316,7 @@ impl fmt::Display for ReplaySummary {
 
 #[cfg(test)]
 mod tests {
-    use super::{ReplaySpeedFactor, TimeShift, first_arrival, parse_ingest_url};
+    use super::{ReplaySpeedFactor, TimeShift, estimate_first_request_time, parse_ingest_url};
     use quorate_ingest::{otlp, recording};
     use std::path::Path;
 
@@ -337,10 +341,10 @@ mod tests {
     }
 
     #[test]
-    fn no_sample_of_the_recording_is_sent_before_its_new_time() {
+    fn no_recorded_sample_is_sent_before_its_shifted_timestamp() {
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/airflow-incident.otlp.gz");
         let requests = recording::read(&file).expect("the recording is there");
-        let first = first_arrival(&requests).expect("it holds samples");
+        let first = estimate_first_request_time(&requests).expect("it holds samples");
         let shift = TimeShift { first, started: 9_000 * SECOND, speed: ReplaySpeedFactor { milli: 7_300 } };
         for request in &requests {
             let body = otlp::map_times(&request.body, request.content_type.as_deref(), None, &|time| {
@@ -356,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_and_speeds_are_checked() {
+    fn ingest_urls_and_replay_speeds_are_validated() {
         let endpoint = |text| parse_ingest_url(text).ok();
         assert_eq!(endpoint("http://127.0.0.1:4318").as_deref(), Some("http://127.0.0.1:4318/v1/metrics"));
         assert_eq!(endpoint("http://127.0.0.1:4318/").as_deref(), Some("http://127.0.0.1:4318/v1/metrics"));

@@ -88,8 +88,10 @@ pub enum DraftRecoveryError {
     },
     /// No replica of the next committee has the latest state, so the next epoch could not start from that
     /// state.
-    #[error("none of the replicas that have the state of height {0} takes part in the next epoch, so the next \
-         committee could not fetch that state; keep at least one of them in the draft")]
+    #[error(
+        "none of the replicas that have the state of height {0} takes part in the next epoch, so the next \
+         committee could not fetch that state; keep at least one of them in the draft"
+    )]
     NobodyStays(Height),
 }
 

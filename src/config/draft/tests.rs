@@ -30,7 +30,7 @@ fn complete_draft() -> Draft {
     draft
 }
 
-fn read(text: &str) -> Result<Draft, String> {
+fn read_draft_from_text(text: &str) -> Result<Draft, String> {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = directory.path().join("draft.toml");
     std::fs::write(&path, text).expect("the directory is writable");
@@ -38,9 +38,9 @@ fn read(text: &str) -> Result<Draft, String> {
 }
 
 #[test]
-fn a_draft_reads_back_and_gives_every_party_the_same_root() {
+fn a_draft_round_trips_and_every_party_derives_the_same_root() {
     let draft = complete_draft();
-    let again = read(&draft.to_string()).expect("it was written");
+    let again = read_draft_from_text(&draft.to_string()).expect("it was written");
     assert_eq!(again, draft);
     let root = again.root().expect("it is complete");
     assert_eq!(root.to_bytes(), draft.root().expect("it is complete").to_bytes());
@@ -54,7 +54,7 @@ fn a_draft_reads_back_and_gives_every_party_the_same_root() {
 }
 
 #[test]
-fn a_new_entry_replaces_one_with_the_same_name_or_key() {
+fn a_new_draft_entry_replaces_one_with_the_same_name_or_key() {
     let mut draft = complete_draft();
     draft.add("bolt", KeyRole::Replica, "bolt.example:7100", &key(77)).expect("an address");
     let root = draft.root().expect("it is complete");
@@ -80,7 +80,8 @@ fn unsigned_entries_are_rejected_and_missing_parts_are_reported() {
         (text.replace("[[party]]", "[[party]]\nownr = 1"), "did you mean `owner`?"),
     ];
     for (text, expected) in rows {
-        let reported = read(&text).and_then(|draft| draft.root().map_err(|error| error.to_string()));
+        let reported =
+            read_draft_from_text(&text).and_then(|draft| draft.root().map_err(|error| error.to_string()));
         assert!(
             reported.as_ref().is_err_and(|reported| reported.contains(expected)),
             "{expected}: {reported:?}"
@@ -100,14 +101,14 @@ fn in_the_next_root_members_keep_their_indexes_and_only_new_members_need_proofs(
     let addresses = ["a:1", "b:1", "c:1", "d:1"].map(str::to_owned);
     let mut draft = Draft::from_root(before.root(), &addresses, UnixMillis::new(2_113_000_000_000));
     assert!(draft.is_next());
-    assert_eq!(read(&draft.to_string()), Ok(draft.clone()));
+    assert_eq!(read_draft_from_text(&draft.to_string()), Ok(draft.clone()));
     let keys = |root: &Root| root.replicas.iter().map(|replica| replica.ed25519).collect::<Vec<_>>();
     let mut expected = keys(before.root());
     let next = draft.next_root(&before).expect("nothing changes");
     assert_eq!((keys(&next), next.rules), (expected.clone(), Some(2)));
     let text = format!("window = \"30s\"\nseries_limit = 500\ncheckpoint_interval = 900\n{draft}");
-    let other = read(&text).expect("it can be read");
-    assert_eq!(read(&other.to_string()), Ok(other.clone()));
+    let other = read_draft_from_text(&text).expect("it can be read");
+    assert_eq!(read_draft_from_text(&other.to_string()), Ok(other.clone()));
     let parameters = EpochParameters {
         window: Some(Millis::from_secs(30)),
         series_limit: Some(500),
@@ -127,13 +128,14 @@ fn in_the_next_root_members_keep_their_indexes_and_only_new_members_need_proofs(
         (text.replace("rules = 2", "rules = 9"), "rules = 9: this version of quorate supports rules 1 to 3"),
         (format!("checkpoint_interval = 9\n{text}"), "checkpoint_interval is 9, and must be at least"),
     ] {
-        let refused = read(&text).expect("it can be read").next_root(&before).expect_err("it is wrong");
+        let refused =
+            read_draft_from_text(&text).expect("it can be read").next_root(&before).expect_err("it is wrong");
         assert!(refused.to_string().contains(why), "{refused}");
     }
 }
 
 #[test]
-fn the_next_root_keeps_the_current_rules_but_upgrades_from_rules_1() {
+fn the_next_root_keeps_the_rules_version_except_that_version_1_becomes_2() {
     let (first, addresses) = (verified_root(), ["a:1", "b:1", "c:1", "d:1"].map(str::to_owned));
     for (in_force, expected) in [(1, 2), (2, 2), (3, 3)] {
         let envelope = signed_envelope(

@@ -10,7 +10,7 @@ use quorate_documents::policy::{
 
 /// Returns the most important note about a policy's action, if there is one.
 pub(super) fn policy_action_note(policy: &Policy, action: &PolicyAction, all: &[Policy]) -> Option<String> {
-    controls_note(&policy.name, action)
+    never_acts_note(&policy.name, action)
         .or_else(|| rollback_note(policy, action))
         .or_else(|| oscillation_note(policy, action, all))
         .or_else(|| unbounded_change_note(policy, action))
@@ -26,7 +26,7 @@ fn unbounded_change_note(policy: &Policy, action: &PolicyAction) -> Option<Strin
          limit it to 10%", policy.name))
 }
 
-fn controls_note(name: &str, action: &PolicyAction) -> Option<String> {
+fn never_acts_note(name: &str, action: &PolicyAction) -> Option<String> {
     let (mode, up, down) = (action.controls.mode, action.controls.up.way, action.controls.down.way);
     let is_paused = match (action.change, up, down) {
         (ActionKind::AddSlots(slots), DirectionState::Paused, _) if slots > 0 => true,

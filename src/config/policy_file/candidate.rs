@@ -15,8 +15,7 @@ use quorate_types::{Millis, PublicKey, SecretKey, TargetId};
 const INVALID_NAME_REASON: &str =
     "not added, because its name is empty, has control characters or is longer than 255 bytes";
 const DUPLICATE_ID_REASON: &str = "not added, because another target already has this `id`";
-const INVALID_SIZE_REASON: &str =
-    "not added, because its size conflicts with the `min`, `max` or `max_step` of the [[target]] table \
+const INVALID_SIZE_REASON: &str = "not added, because its size conflicts with the `min`, `max` or `max_step` of the [[target]] table \
          that it would join";
 const INCOMPATIBLE_TEMPLATE_REASON: &str = "not added, because a policy with `for_each` would be invalid with this target's name or limits; \
      change the policy, or list the target in the policy's `except`";

@@ -52,13 +52,13 @@ pub(super) fn check_controls(
         up: DirectionLimits {
             way: direction_state(then.up.as_ref()),
             slots_per_hour: check_per_hour(then.up_per_hour.as_ref(), source)?,
-            after_reversal: check_wait(then.up_after_down.as_ref(), source)?,
+            after_reversal: check_delay(then.up_after_down.as_ref(), source)?,
             dead_band: band(&then.up_dead_band)?,
         },
         down: DirectionLimits {
             way: direction_state(then.down.as_ref()),
             slots_per_hour: check_per_hour(then.down_per_hour.as_ref(), source)?,
-            after_reversal: check_wait(then.down_after_up.as_ref(), source)?,
+            after_reversal: check_delay(then.down_after_up.as_ref(), source)?,
             dead_band: band(&then.down_dead_band)?,
         },
         ..of_any_target
@@ -138,7 +138,7 @@ fn check_per_hour(given: Option<&Spanned<u32>>, source: ConfigText<'_>) -> Resul
     }
 }
 
-fn check_wait(given: Option<&Spanned<DurationText>>, source: ConfigText<'_>) -> Result<Millis, ConfigError> {
+fn check_delay(given: Option<&Spanned<DurationText>>, source: ConfigText<'_>) -> Result<Millis, ConfigError> {
     let Some(given) = given else { return Ok(Millis::ZERO) };
     let span = given.get_ref().0;
     if span > PLAN_HISTORY_RETENTION {

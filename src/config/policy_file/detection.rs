@@ -78,7 +78,7 @@ impl WhenText {
                 return Err(source.error(whole, "a condition can have only one detector"));
             }
         };
-        if self.has_bounds() {
+        if self.has_non_detector_condition() {
             let message = "a detector learns its own thresholds, so it can only be combined with `for`";
             return Err(source.error(span, message));
         }

@@ -308,7 +308,8 @@ impl ExpressionCompiler<'_> {
             names.push(name.to_owned());
             names.len() - 1
         });
-        let index = u8::try_from(index).map_err(|_| ExpressionParseError::new(at, "the expression has too many inputs"))?;
+        let index = u8::try_from(index)
+            .map_err(|_| ExpressionParseError::new(at, "the expression has too many inputs"))?;
         self.push(ExpressionStep::Input(index), at);
         Ok(())
     }

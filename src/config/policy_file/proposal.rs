@@ -20,9 +20,9 @@ use quorate_types::{Digest, TargetId};
 
 /// The default limits in a new `[[target]]` table for pools: from half of a pool's size to four times that
 /// size. Operators should review them.
-const POOL: &str =
+const DEFAULT_POOL_LIMITS: &str =
     r#"pool = { min = "(initial + 1) / 2", max = "max(1, 4 * initial)", max_step = "max(1, initial)" }"#;
-const SWITCH: &str = r#"switch = { initially = "running" }"#;
+const DEFAULT_SWITCH_STATE: &str = r#"switch = { initially = "running" }"#;
 /// The maximum length of a generated target ID. A head can hold 256 IDs of this length.
 const MAX_ID_LENGTH: usize = 112;
 
@@ -84,14 +84,14 @@ impl EngineListing {
         self.labels.iter().fold(self.prefix.clone(), |pattern, label| format!("{pattern}/{{{label}}}"))
     }
 
-    fn name(&self, values: &[String]) -> String {
+    fn unsanitized_id(&self, values: &[String]) -> String {
         format!("{}/{}", self.prefix, values.join("/"))
     }
 
     /// Returns the target ID for an item. A name that is too long or has invalid characters is sanitized and
     /// gets a digest suffix to keep it unique.
     fn id(&self, values: &[String]) -> TargetId {
-        let name = self.name(values);
+        let name = self.unsanitized_id(values);
         TargetId::new(&name).ok().filter(|_| name.len() <= MAX_ID_LENGTH).unwrap_or_else(|| {
             let valid = name.chars().map(|letter| if TargetId::new(letter).is_ok() { letter } else { '_' });
             let (start, digest) =
@@ -102,7 +102,7 @@ impl EngineListing {
 
     /// Returns the label (key and value) that holds a target's name in the engine's metrics. Returns `None`
     /// if no label is needed, because the target's ID already ends in that name.
-    fn needed_label(&self, id: &TargetId, values: &[String]) -> Option<(&'static str, String)> {
+    fn metric_label_if_needed(&self, id: &TargetId, values: &[String]) -> Option<(&'static str, String)> {
         let label = self.metric_label?;
         let value = (label.value)(values.last()?);
         (id.as_str() != format!("{}/{value}", self.prefix)).then_some((label.key, value))
@@ -113,8 +113,8 @@ impl EngineListing {
         let mut keys: Vec<String> =
             labels.map(|(label, value)| format!("{label} = {}", quoted(value))).collect();
         let id = self.id(values);
-        keys.extend((id.as_str() != self.name(values)).then(|| format!("id = \"{id}\"")));
-        if let Some((key, value)) = self.needed_label(&id, values) {
+        keys.extend((id.as_str() != self.unsanitized_id(values)).then(|| format!("id = \"{id}\"")));
+        if let Some((key, value)) = self.metric_label_if_needed(&id, values) {
             keys.push(format!("labels = {{ {key} = {} }}", quoted(&value)));
         }
         match found {
@@ -150,11 +150,8 @@ impl EngineListing {
         let file = PolicyFile::parse(source.file, source.text)?;
         let mut proposal = DiscoveryProposal::default();
         let mut new: BTreeMap<TargetId, _> = self.found.iter().map(|one| (self.id(one.0), one)).collect();
-        let named: BTreeSet<_> = file
-            .outline
-            .declarations()
-            .filter_map(|(policy, _)| Some(&policy.action.as_ref()?.target))
-            .collect();
+        let actions = file.outline.declarations().filter_map(|(policy, _)| policy.action.as_ref());
+        let named: BTreeSet<_> = actions.map(|action| &action.target).collect();
         let (mut edits, mut known, prefix) = (Vec::new(), BTreeSet::new(), format!("{}/", self.prefix));
         for target in file.targets.iter().filter(|target| target.id.as_str().starts_with(&prefix)) {
             let values: Option<Vec<String>> =
@@ -164,7 +161,7 @@ impl EngineListing {
             match target.row.clone().filter(|row| source.text[row.clone()].starts_with('{')) {
                 _ if !in_scope(&target.id) => {}
                 _ if new.contains_key(&listed) => {
-                    let needed = self.needed_label(&target.id, new[&listed].0);
+                    let needed = self.metric_label_if_needed(&target.id, new[&listed].0);
                     if needed.is_some_and(|(key, _)| !target.labels.contains_key(key)) {
                         keep(
                             "the engine's metrics use another name for this target; add that name to the \
@@ -174,8 +171,10 @@ impl EngineListing {
                     proposal.unchanged += 1;
                 }
                 _ if named.contains(&target.id) => {
-                    keep("no longer exists in the engine, but a policy refers to it; remove the target and \
-                         that policy by hand");
+                    keep(
+                        "no longer exists in the engine, but a policy refers to it; remove the target and \
+                         that policy by hand",
+                    );
                 }
                 None => keep(
                     "no longer exists in the engine, but it is defined in a separate table; remove that \
@@ -190,7 +189,8 @@ impl EngineListing {
         }
         new.retain(|id, _| in_scope(id) && !known.contains(id));
         let has_pools = new.values().any(|(_, found)| matches!(found, DiscoveredState::Slots(_)));
-        let destination = self.find_destination_table(source, if has_pools { POOL } else { SWITCH })?;
+        let defaults = if has_pools { DEFAULT_POOL_LIMITS } else { DEFAULT_SWITCH_STATE };
+        let destination = self.find_destination_table(source, defaults)?;
         let (screen, mut rows) = (CandidateValidator::new(&file, destination.table), String::new());
         for (id, (values, found)) in new {
             let check = |slots| screen.rejection_reason(self.build_candidate(&id, values, slots));
@@ -219,10 +219,19 @@ impl EngineListing {
     }
 
     fn build_candidate(&self, id: &TargetId, values: &[String], slots: Option<u32>) -> TargetCandidate {
-        let labels =
-            self.labels.iter().copied().zip(values.iter().cloned()).chain(self.needed_label(id, values));
+        let labels = self
+            .labels
+            .iter()
+            .copied()
+            .zip(values.iter().cloned())
+            .chain(self.metric_label_if_needed(id, values));
         let labels = labels.map(|(key, value)| (key.to_owned(), value)).collect::<BTreeMap<_, _>>().into();
-        TargetCandidate { id: id.clone(), labels, slots, is_renamed: id.as_str() != self.name(values) }
+        TargetCandidate {
+            id: id.clone(),
+            labels,
+            slots,
+            is_renamed: id.as_str() != self.unsanitized_id(values),
+        }
     }
 
     /// Returns the first `[[target]]` table to which discovered targets can be added. If there is none,
@@ -321,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn any_name_becomes_one_target_that_the_next_discovery_recognizes() {
+    fn any_resource_name_becomes_one_target_that_the_next_discovery_recognizes() {
         let long = "x".repeat(250);
         let dags = ["a b", "a_b", "aüb", "\"}{d}", &long];
         let first = propose("# no end of line", &dags);

@@ -47,7 +47,10 @@ impl FileTarget {
 
 /// Validates the settings of a numeric target. It is a `number` target if the settings have a `unit`, and a
 /// `pool` otherwise.
-fn check_amount(text: &Spanned<AmountText>, source: ConfigText<'_>) -> Result<TargetKind, ConfigError> {
+fn check_numeric_target(
+    text: &Spanned<AmountText>,
+    source: ConfigText<'_>,
+) -> Result<TargetKind, ConfigError> {
     let AmountText { unit, initial, min, max, max_step } = text.get_ref();
     let initial = initial.ok_or_else(|| source.error(text.span(), "missing field `initial`"))?;
     let limit = |key: &str, limit: &LimitText| {
@@ -70,11 +73,12 @@ impl TargetTableText {
     /// Returns the target's kind after validating its limits.
     pub(super) fn kind(&self, source: ConfigText<'_>) -> Result<TargetKind, ConfigError> {
         let pool = self.pool.as_ref().map(|pool| match pool.get_ref().unit {
-            None => Ok((check_amount(pool, source)?, pool.span())),
-            Some(_) => {
-                Err(source.error(pool.span(), "a pool counts slots and has no `unit`; remove `unit`, or declare the target with \
-                     `number` instead of `pool`"))
-            }
+            None => Ok((check_numeric_target(pool, source)?, pool.span())),
+            Some(_) => Err(source.error(
+                pool.span(),
+                "a pool counts slots and has no `unit`; remove `unit`, or declare the target with \
+                     `number` instead of `pool`",
+            )),
         });
         let switch = self.switch.as_ref().map(|switch| {
             let initially_paused = match switch.initially {
@@ -88,7 +92,7 @@ impl TargetTableText {
             (TargetKind::Tasks { most, within }, tasks.span())
         });
         let number = self.number.as_ref().map(|number| match number.get_ref().unit {
-            Some(_) => Ok((check_amount(number, source)?, number.span())),
+            Some(_) => Ok((check_numeric_target(number, source)?, number.span())),
             None => Err(source.error(number.span(), "missing field `unit`")),
         });
         let (pool, number) = (pool.transpose()?, number.transpose()?);

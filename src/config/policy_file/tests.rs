@@ -87,7 +87,7 @@ fn the_demo_policy_parses_to_the_expected_genesis() {
 }
 
 #[test]
-fn the_example_states_the_defaults() {
+fn the_example_policy_file_documents_the_real_defaults() {
     let example = PolicyFile::parse("example", POLICY_EXAMPLE).expect("it is valid");
     let defaults = PolicyFile::parse("empty", "").expect("an empty file is valid");
     assert_eq!(example.parameters(), defaults.parameters());
@@ -121,7 +121,7 @@ over = \"1m\"
 ";
 
 #[test]
-fn a_conservation_check_is_a_policy_without_an_action_over_one_source() {
+fn a_conservation_check_becomes_a_policy_that_reads_one_source_and_has_no_action() {
     let file = PolicyFile::parse("check.toml", CHECK).expect("it is valid");
     let part = |name: &str, attributes: &[(&str, &str)]| Selector {
         source: Some(SourceId::new("engine").expect("a valid name")),
@@ -179,7 +179,7 @@ fn a_conservation_check_is_a_policy_without_an_action_over_one_source() {
 }
 
 #[test]
-fn a_genesis_needs_an_owner_and_an_agent_for_every_target_and_never_replaces_one() {
+fn every_target_needs_an_owner_and_an_agent_and_defaults_never_override_the_file() {
     let file = PolicyFile::parse("airflow.toml", AIRFLOW).expect("it is valid");
     let target = TargetId::new("airflow/extract_pool").expect("a valid name");
     let whole = genesis_defaults_for(&file);
@@ -315,7 +315,7 @@ fn errors_are_reported_with_their_location() {
 }
 
 #[test]
-fn only_pools_and_numbers_can_have_seen_series() {
+fn only_pool_and_number_targets_can_have_series_that_report_their_state() {
     let rows = [
         ("max_step = 3 }", "max_step = 3 }\nseen = []", (7, 8), "`seen` must list 1 to 8 series"),
         ("max_step = 3 }", "max_step = 3 }\nseen = [{ name = \"\" }]", (7, 18), "1 to 255 bytes"),
@@ -440,7 +440,7 @@ fn every_kind_of_action_round_trips_and_is_rejected_on_the_wrong_target() {
 }
 
 #[test]
-fn scale_and_a_capacity_model_require_each_other() {
+fn the_scale_action_and_a_capacity_model_require_each_other() {
     let text = include_str!("../../../examples/policies/scaling.toml");
     let file = PolicyFile::parse("scaling.toml", text).expect("the example is valid");
     let Condition::Capacity(capacity) = &file.policies()[0].condition else {
@@ -545,7 +545,7 @@ fn a_policy_is_in_shadow_mode_unless_the_file_sets_mode_to_act() {
 }
 
 #[test]
-fn a_policy_that_cannot_act_gets_a_note() {
+fn a_policy_that_cannot_act_gets_an_advisory_note() {
     let rows = [
         ("", Some("in shadow")),
         (", mode = \"act\"", Some("set `if_worse = \"keep\"` to keep them")),
@@ -564,7 +564,7 @@ fn a_policy_that_cannot_act_gets_a_note() {
 }
 
 #[test]
-fn invalid_controls_are_rejected_at_their_line() {
+fn invalid_action_settings_are_rejected_with_their_line_number() {
     let then = "then = { target = \"pool\", add_slots = 3, cooldown = \"5m\", risk = \"low\"";
     let switch = "then = { target = \"switch\", pause = true, cooldown = \"5m\", risk = \"low\"";
     let rows = [
@@ -581,9 +581,21 @@ fn invalid_controls_are_rejected_at_their_line() {
             ", down_after_up = \"1m\"",
             "`down_after_up` applies only to pools and numbers, and switch is neither",
         ),
-        (then, ", dead_band = 4", "a dead band (the smallest change that is worth a plan) must be from 1 to the largest step (3)"),
-        (then, ", up_dead_band = 4", "a dead band (the smallest change that is worth a plan) must be from 1 to the largest step (3)"),
-        (then, ", dead_band = 0", "a dead band (the smallest change that is worth a plan) must be from 1 to the largest step (3)"),
+        (
+            then,
+            ", dead_band = 4",
+            "a dead band (the smallest change that is worth a plan) must be from 1 to the largest step (3)",
+        ),
+        (
+            then,
+            ", up_dead_band = 4",
+            "a dead band (the smallest change that is worth a plan) must be from 1 to the largest step (3)",
+        ),
+        (
+            then,
+            ", dead_band = 0",
+            "a dead band (the smallest change that is worth a plan) must be from 1 to the largest step (3)",
+        ),
         (then, ", plans_per_hour = 0", "a limit on plans per hour must be at least 1"),
         (then, ", up_per_hour = 0", "a limit on plans per hour must be at least 1"),
         (then, ", up_after_down = \"2h\"", "at most 1h, because the plan history covers only that long"),

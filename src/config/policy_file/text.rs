@@ -201,7 +201,7 @@ pub(super) struct WhenText {
 
 impl WhenText {
     /// Returns whether the condition has a threshold, `absent`, `inactive` or a capacity model.
-    pub(super) const fn has_bounds(&self) -> bool {
+    pub(super) const fn has_non_detector_condition(&self) -> bool {
         let has_threshold = self.above.is_some() || self.below.is_some() || self.until.is_some();
         has_threshold || self.absent.is_some() || self.inactive.is_some() || self.capacity.is_some()
     }

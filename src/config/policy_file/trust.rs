@@ -49,8 +49,10 @@ pub(super) fn check_witnesses(
     let refused = |message: String| source.error(written.clone(), message);
     let names = policy.action.as_ref().map(|action| action.witnesses.as_slice()).unwrap_or_default();
     if names.len() > MAX_WITNESSES {
-        return Err(refused(format!("a policy can have at most {MAX_WITNESSES} witnesses (other policies, listed in `witness`, \
-             that must confirm its symptom)")));
+        return Err(refused(format!(
+            "a policy can have at most {MAX_WITNESSES} witnesses (other policies, listed in `witness`, \
+             that must confirm its symptom)"
+        )));
     }
     for (index, name) in names.iter().enumerate() {
         if names[..index].contains(name) {
@@ -133,7 +135,7 @@ when = { above = 1, until = 0 }
     }
 
     #[test]
-    fn a_note_explains_why_a_policy_above_low_risk_stays_in_shadow() {
+    fn a_note_explains_why_a_policy_above_low_risk_stays_in_shadow_mode() {
         assert_eq!(notes_for_failing_policy(VALID_FILE), [""; 0]);
         let rows = [
             (", witness = \"complaints\"", "", "it names no `witness`"),

@@ -20,7 +20,7 @@ struct ReplicaTestCli {
     flags: ReplicaFlags,
 }
 
-fn flags(line: &[&str]) -> ReplicaFlags {
+fn parse_flags(line: &[&str]) -> ReplicaFlags {
     let line = std::iter::once("run").chain(line.iter().copied());
     ReplicaTestCli::try_parse_from(line).expect("the flags are right").flags
 }
@@ -33,13 +33,13 @@ fn resolve(text: &str, line: &[&str]) -> (PathBuf, Result<ReplicaConfig, ConfigE
     fs::write(&file, text).expect("the directory is writable");
     fs::write(directory.path().join("database.url"), "postgres://user:secret@/one\n")
         .expect("the directory is writable");
-    let mut flags = flags(line);
+    let mut flags = parse_flags(line);
     flags.config = Some(file);
     (directory.path().to_owned(), ReplicaConfig::resolve(flags))
 }
 
 #[test]
-fn the_example_is_complete_and_states_the_defaults() {
+fn the_example_replica_file_is_complete_and_documents_the_real_defaults() {
     let (directory, config) = resolve(REPLICA_EXAMPLE, &[]);
     let config = config.expect("it is valid");
     assert_eq!(config.data_dir, directory.join("data"));
@@ -79,7 +79,7 @@ fn the_error_for_a_missing_setting_lists_all_three_ways_to_set_it() {
         error.message(),
         "key_file is not set: set --key-file, QUORATE_KEY_FILE, or key_file in the replica file"
     );
-    let error = ReplicaConfig::resolve(flags(&["--peers", "a:1"])).expect_err("everything is missing");
+    let error = ReplicaConfig::resolve(parse_flags(&["--peers", "a:1"])).expect_err("everything is missing");
     assert!(error.to_string().starts_with("command line: data_dir is not set"), "{error}");
 }
 

@@ -46,12 +46,12 @@ fn durations_are_divided_and_never_become_zero() {
 }
 
 #[test]
-fn real_time_changes_nothing() {
+fn scaling_to_real_time_speed_leaves_the_genesis_unchanged() {
     assert_eq!(scale_genesis(&genesis(), ReplaySpeed::REAL_TIME), genesis());
 }
 
 #[test]
-fn timeouts_for_machines_and_networks_keep_a_minimum() {
+fn hardware_and_network_timeouts_are_not_scaled_below_a_minimum() {
     let genesis = scale_genesis(&genesis(), speed("50"));
     let parameters = genesis.parameters;
     assert_eq!(parameters.window, Millis::new(200));

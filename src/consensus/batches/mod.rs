@@ -67,7 +67,7 @@ const LONGEST_PENALTY: Millis = Millis::from_secs(60);
 /// The time after which a submitter's penalty is reset. The penalty is a period in which its commands are
 /// sent inline because a peer missed one of its batches. If no batch is missed for this long after a penalty
 /// ends, the next penalty is `FIRST_PENALTY` again.
-const PROBATION: Millis = Millis::from_secs(5);
+const PENALTY_RESET_INTERVAL: Millis = Millis::from_secs(5);
 
 /// An action for the driver. Actions must be performed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,8 +116,11 @@ struct Penalty {
 impl Penalty {
     fn renew(&mut self, now: Millis) {
         if self.until <= now {
-            let doubled =
-                if now < self.until.plus(PROBATION) { self.duration.times(2) } else { Millis::ZERO };
+            let doubled = if now < self.until.plus(PENALTY_RESET_INTERVAL) {
+                self.duration.times(2)
+            } else {
+                Millis::ZERO
+            };
             self.duration = doubled.clamp(FIRST_PENALTY, LONGEST_PENALTY);
             self.until = now.plus(self.duration);
         }

@@ -29,7 +29,7 @@ pub enum BatchMessage {
         /// The view and height of the proposed block.
         slot: Slot,
         /// The digests of the batches that did not arrive.
-        #[borsh(deserialize_with = "read_command_bounded_list")]
+        #[borsh(deserialize_with = "read_list_within_command_limit")]
         batches: Vec<Digest>,
     },
 }
@@ -40,7 +40,7 @@ pub struct Outline {
     /// The proposal. Its block contains only the commands that are not referenced in `runs`.
     pub message: Message,
     /// The referenced runs of commands, in block order.
-    #[borsh(deserialize_with = "read_command_bounded_list")]
+    #[borsh(deserialize_with = "read_list_within_command_limit")]
     pub runs: Vec<CommandRun>,
 }
 
@@ -104,6 +104,6 @@ fn with_payload(mut message: Message, payload: Payload) -> Message {
     message
 }
 
-fn read_command_bounded_list<T: BorshDeserialize, R: io::Read>(reader: &mut R) -> io::Result<Vec<T>> {
+fn read_list_within_command_limit<T: BorshDeserialize, R: io::Read>(reader: &mut R) -> io::Result<Vec<T>> {
     read_bounded_list(reader, MAX_BLOCK_COMMANDS)
 }

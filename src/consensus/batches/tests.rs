@@ -71,7 +71,7 @@ fn large_batches_are_referenced_once_and_a_single_command_is_sent_inline() {
 }
 
 #[test]
-fn an_outline_waits_for_its_batch_and_message_order_is_preserved() {
+fn a_proposal_waits_for_its_referenced_batch_and_message_order_is_preserved() {
     let (first, second, mut peer) =
         (proposal(1, commands(0..9)), proposal(2, Vec::new()), replica_with_batches(PEER, &[]));
     peer.handle(
@@ -112,7 +112,7 @@ fn the_penalty_doubles_for_a_submitter_that_sends_conflicting_batches() {
 }
 
 #[test]
-fn out_of_bounds_outlines_and_batches_are_rejected() {
+fn out_of_bounds_batch_references_and_oversized_batches_are_rejected() {
     let large = |number| Command::new([], vec![number; MAX_COMMAND_BYTES]).unwrap();
     let batches = [commands(0..500), vec![large(1)], vec![large(2)]];
     let mut peer = replica_with_batches(PEER, &batches);
@@ -141,7 +141,7 @@ fn out_of_bounds_outlines_and_batches_are_rejected() {
 }
 
 #[test]
-fn committed_expired_and_excess_batches_are_evicted_and_the_outline_queue_is_bounded() {
+fn committed_expired_and_excess_batches_are_evicted_and_the_proposal_queue_is_bounded() {
     let flood: Vec<_> = commands(0..MAX_PENDING_COMMANDS + 512).chunks(512).map(Vec::from).collect();
     let mut leader = replica_with_batches(LEADER, &flood);
     let kept = |leader: &Batches| [0, 1, 2].map(|batch: usize| leader.store.find_runs(&flood[batch]).len());

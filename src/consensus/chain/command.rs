@@ -49,7 +49,7 @@ struct CommandDigests {
 
 impl CommandPage {
     /// Creates commands whose heads and bodies are the given ranges of `bytes`.
-    fn commands(
+    fn build_commands(
         bytes: Bytes,
         ranges: Vec<(Range<usize>, Range<usize>)>,
     ) -> Result<Vec<Command>, CommandError> {
@@ -109,7 +109,7 @@ impl Command {
             bytes.len() - part.len()..bytes.len()
         };
         let rows: Vec<_> = parts().map(|(head, body)| (append(head), append(body))).collect();
-        CommandPage::commands(bytes.into(), rows)
+        CommandPage::build_commands(bytes.into(), rows)
     }
 
     pub(crate) fn with_body_digest(head: Arc<[u8]>, body: Arc<[u8]>, body_digest: Digest) -> Self {
@@ -213,7 +213,7 @@ pub fn read_batch(bytes: Bytes) -> Option<Vec<Command>> {
         end = body.end;
         ranges.push((head, body));
     }
-    (end == bytes.len()).then(|| CommandPage::commands(bytes, ranges))?.ok()
+    (end == bytes.len()).then(|| CommandPage::build_commands(bytes, ranges))?.ok()
 }
 
 /// Copies commands out of any shared buffer (page) of which they use less than half. Otherwise a peer could
@@ -241,7 +241,7 @@ pub(crate) fn compact(commands: &mut [Command]) {
 }
 
 /// Returns the memory that these commands keep allocated, counting each shared buffer in full.
-pub(crate) fn held_bytes<'a>(commands: impl Iterator<Item = &'a Command>) -> usize {
+pub(crate) fn retained_memory_bytes<'a>(commands: impl Iterator<Item = &'a Command>) -> usize {
     let mut pages = BTreeSet::new();
     let held = |command: &Command| match &command.0 {
         CommandStorage::Alone(_) => command.size_bytes(),
@@ -280,7 +280,7 @@ mod tests {
     use super::{Command, CommandStorage, MAX_COMMAND_BYTES, compact, read_batch};
 
     #[test]
-    fn a_batch_round_trips_and_compaction_releases_a_mostly_unused_page() {
+    fn a_batch_round_trips_and_compaction_releases_a_mostly_unused_buffer() {
         let sizes = [0, 1, 512, 4096, 4097, 20_000].repeat(5);
         let sent: Vec<_> = (0..)
             .zip(sizes)

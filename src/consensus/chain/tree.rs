@@ -138,11 +138,11 @@ impl BlockTree {
         while self.recent.len() > 1
             && self.recent.front().is_some_and(|oldest| oldest.block.height() <= height)
         {
-            self.forget_oldest();
+            self.evict_oldest_committed();
         }
     }
 
-    fn forget_oldest(&mut self) {
+    fn evict_oldest_committed(&mut self) {
         if let Some(oldest) = self.recent.pop_front() {
             self.recent_bytes -= oldest.block.size_bytes();
         }
@@ -187,7 +187,7 @@ impl BlockTree {
             && (self.recent.len() > COMMITTED_BLOCKS_IN_MEMORY
                 || self.recent_bytes > COMMITTED_BYTES_IN_MEMORY)
         {
-            self.forget_oldest();
+            self.evict_oldest_committed();
         }
         committed
     }
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn committed_blocks_in_memory_are_bounded_in_number_and_in_bytes_and_the_newest_stays() {
+    fn committed_blocks_in_memory_are_bounded_by_count_and_size_but_include_the_newest() {
         let small = COMMITTED_BLOCKS_IN_MEMORY as u64;
         assert_eq!(blocks_kept_in_memory(small - 1, 8), COMMITTED_BLOCKS_IN_MEMORY - 1);
         assert_eq!(blocks_kept_in_memory(2 * small, 8), COMMITTED_BLOCKS_IN_MEMORY);

@@ -8,7 +8,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::snapshot::SnapshotId;
 use crate::voting::certificate::{
-    BlockId, ConsensusVerifyError, QuorumCertificate, Verified, check_signature, check_signers, statement,
+    BlockId, ConsensusVerifyError, QuorumCertificate, Verified, bytes_to_sign, check_signature, check_signers,
 };
 use quorate_types::{Committee, Height, Protocol, ReplicaIndex, Signature, StatementKind, View};
 
@@ -35,7 +35,7 @@ impl Checkpoint {
 }
 
 pub(crate) fn checkpoint_statement(committee: &Committee, checkpoint: &Checkpoint) -> Vec<u8> {
-    statement(committee, StatementKind::Checkpoint, checkpoint)
+    bytes_to_sign(committee, StatementKind::Checkpoint, checkpoint)
 }
 
 /// One replica's signed vote for a checkpoint (rule CONS-K1).

@@ -88,7 +88,7 @@ impl CheckpointTracker {
     }
 
     /// Returns the newest checkpoint whose certified state matches the local state.
-    pub(crate) const fn stable(&self) -> Option<&Verified<StableCheckpoint>> {
+    pub(crate) const fn stable_checkpoint(&self) -> Option<&Verified<StableCheckpoint>> {
         self.stable.as_ref()
     }
 
@@ -104,21 +104,21 @@ impl CheckpointTracker {
 
     /// Returns whether a checkpoint at `height` can still become stable. Peers may vote for any height,
     /// because the application chooses an epoch's last height (rule CONS-E2).
-    fn is_open(&self, height: Height) -> bool {
+    fn can_become_stable(&self, height: Height) -> bool {
         self.interval > 0 && height > self.stable_height()
     }
 
     /// Records a committed block, and schedules a checkpoint if its height is a multiple of the interval.
     pub(crate) fn record_commit(&mut self, committed: &CommittedBlock) {
         if committed.block.height().number().is_multiple_of(self.interval) {
-            self.await_state(committed);
+            self.schedule_checkpoint(committed);
         }
     }
 
     /// Schedules a checkpoint at this block, for which the application will supply its state.
-    pub(crate) fn await_state(&mut self, committed: &CommittedBlock) {
+    pub(crate) fn schedule_checkpoint(&mut self, committed: &CommittedBlock) {
         let (height, view) = (committed.block.height(), committed.block.view());
-        if self.is_open(height) {
+        if self.can_become_stable(height) {
             let qc = committed.certificate.clone();
             self.due.entry(height).or_insert_with(|| PendingCheckpoint {
                 view,
@@ -131,9 +131,9 @@ impl CheckpointTracker {
     }
 
     /// Schedules the final checkpoint of the epoch (rule CONS-E2).
-    pub(crate) fn await_end(&mut self, end: EpochEnd) {
+    pub(crate) fn schedule_final_checkpoint(&mut self, end: EpochEnd) {
         let height = end.last.block.height();
-        self.await_state(&end.last);
+        self.schedule_checkpoint(&end.last);
         if let Some(due) = self.due.get_mut(&height) {
             due.continuing_members = Some(end.heirs);
             self.certify(height);
@@ -172,7 +172,7 @@ impl CheckpointTracker {
             kept.len() < KEPT_CHECKPOINT_VOTES || kept.keys().next().is_some_and(|oldest| *oldest < height)
         });
         let known = kept.and_then(|kept| kept.get(&height));
-        self.is_open(height)
+        self.can_become_stable(height)
             && (known.is_some_and(|known| known.get() != vote) || known.is_none() && is_newer)
     }
 
@@ -214,18 +214,18 @@ impl CheckpointTracker {
         };
         let signatures = votes.iter().take(most).map(|vote| (vote.voter, vote.signature)).collect();
         let certificate = CheckpointCertificate { checkpoint: *checkpoint, signatures };
-        self.keep_certificate(Verified::new_unchecked(certificate));
+        self.store_certificate(Verified::new_unchecked(certificate));
     }
 
     /// Returns whether a certificate for this height is still needed.
-    pub(crate) fn wants_certificate(&self, height: Height) -> bool {
+    pub(crate) fn needs_certificate(&self, height: Height) -> bool {
         let known = self.certified.get(&height);
-        self.is_open(height) && known.is_none_or(|known| !self.has_required_signers(known.get()))
+        self.can_become_stable(height) && known.is_none_or(|known| !self.has_required_signers(known.get()))
     }
 
-    pub(crate) fn keep_certificate(&mut self, certificate: Verified<CheckpointCertificate>) {
+    pub(crate) fn store_certificate(&mut self, certificate: Verified<CheckpointCertificate>) {
         let height = certificate.get().checkpoint.height;
-        if self.wants_certificate(height) {
+        if self.needs_certificate(height) {
             self.certified.insert(height, certificate);
             keep_newest(&mut self.certified, MAX_OPEN_CHECKPOINTS);
         }
@@ -274,7 +274,7 @@ impl CheckpointTracker {
 
     /// Returns whether a peer that voted for `height` lacks the stable checkpoint, because it is behind or is
     /// repeating its vote.
-    pub(crate) fn lacks_stable(&mut self, from: ReplicaIndex, height: Height) -> bool {
+    pub(crate) fn peer_lacks_stable_checkpoint(&mut self, from: ReplicaIndex, height: Height) -> bool {
         let stable = self.stable_height();
         height < stable || height == stable && stable > Height::ZERO && !self.stable_voters.insert(from)
     }

@@ -119,7 +119,7 @@ impl SlotStatement {
         })
     }
 
-    fn statement(&self, committee: &Committee) -> SignedStatement {
+    fn to_signed_statement(&self, committee: &Committee) -> SignedStatement {
         let bytes = statement_bytes(self.kind, &committee.consensus_domain(), &self.body);
         SignedStatement { bytes, signature: self.signature }
     }
@@ -166,7 +166,7 @@ impl EquivocationDetector {
 
     /// Drops the statements for slots that are far from `current`.
     pub(crate) fn prune_distant_slots(&mut self, current: Slot) {
-        self.statements.retain(|slot, _| is_near(*slot, current));
+        self.statements.retain(|slot, _| is_in_retained_range(*slot, current));
     }
 
     /// Records a statement, and returns evidence if it conflicts with an earlier one from the same replica.
@@ -177,7 +177,7 @@ impl EquivocationDetector {
         spoken: SlotStatement,
         checked: SignatureVerified,
     ) -> Option<Evidence> {
-        if !is_near(spoken.slot, current) {
+        if !is_in_retained_range(spoken.slot, current) {
             return None;
         }
         let (signer, slot) = (spoken.signer, spoken.slot);
@@ -192,7 +192,7 @@ impl EquivocationDetector {
         if known.body == spoken.body || self.is_report_suppressed(signer, offence, slot) {
             return None;
         }
-        let [first, second] = [known, &spoken].map(|spoken| spoken.statement(&self.committee));
+        let [first, second] = [known, &spoken].map(|spoken| spoken.to_signed_statement(&self.committee));
         if checked == SignatureVerified::No
             && check_signature(&self.committee, signer, &second.bytes, &second.signature).is_err()
         {
@@ -217,7 +217,7 @@ impl EquivocationDetector {
             return None;
         }
         self.reported.entry((offender, ConsensusOffence::InvalidCertificate)).or_default().insert(slot);
-        let proposal = spoken.statement(&self.committee);
+        let proposal = spoken.to_signed_statement(&self.committee);
         Some(Evidence::InvalidCertificate { offender, proposal, certificates })
     }
 
@@ -247,7 +247,7 @@ impl EquivocationDetector {
 }
 
 /// Returns whether `slot` is close enough to `current` for its statements to be kept.
-fn is_near(slot: Slot, current: Slot) -> bool {
+fn is_in_retained_range(slot: Slot, current: Slot) -> bool {
     let (view, height) = (slot.view.number(), slot.height.number());
     slot.view <= current.view.next()
         && current.view.number() <= view.saturating_add(RETAINED_SLOTS)

@@ -15,7 +15,7 @@ use quorate_types::{
 /// The maximum number of voting rounds that are timed at once. In each round, this replica has voted and
 /// waits for its peers' matching votes. Under load only a sample of the rounds is timed, and the sample is
 /// the same for all peers.
-const MAX_ROUNDS: usize = 32;
+const MAX_TIMED_VOTE_ROUNDS: usize = 32;
 
 /// How many of each peer's newest votes are remembered, since they may arrive before the local vote. This is
 /// enough for the prepare and commit votes of all blocks that PBFT can have in flight.
@@ -165,14 +165,14 @@ impl Observer {
     }
 
     /// Starts timing the peers' votes after this replica has voted (rule CONS-O2).
-    pub(crate) fn await_votes(&mut self, now: Millis, ballot: VoteKey) {
+    pub(crate) fn start_timing_votes(&mut self, now: Millis, ballot: VoteKey) {
         self.close_rounds(now);
         for (peer, votes) in (0..).map(ReplicaIndex::new).zip(&self.votes) {
             if peer != self.me && votes.iter().all(|(_, slot)| *slot < ballot.1) {
                 self.attendance.expect_vote(peer, ballot.1, now);
             }
         }
-        if self.rounds.len() < MAX_ROUNDS {
+        if self.rounds.len() < MAX_TIMED_VOTE_ROUNDS {
             let peers = (0..).map(ReplicaIndex::new).zip(&self.votes).filter(|(peer, _)| *peer != self.me);
             let mut awaited = Vec::new();
             for (peer, votes) in peers {
@@ -208,7 +208,7 @@ impl Observer {
     }
 
     /// Records whether the replica is now waiting for a proposal in `view` (rule CONS-O3).
-    pub(crate) fn await_proposal(&mut self, now: Millis, view: View, is_waiting: bool) {
+    pub(crate) fn update_proposal_wait(&mut self, now: Millis, view: View, is_waiting: bool) {
         self.turn = match self.turn {
             ProposalWait::Missed(missed) if missed == view => return,
             ProposalWait::Awaited(awaited, _) if awaited == view && is_waiting => return,
@@ -296,7 +296,7 @@ mod tests {
             for (now, view, is_own) in steps {
                 let (now, slot) = (Millis::new(*now), (StatementKind::Vote, Slot::view(View::new(*view))));
                 if *is_own {
-                    observer.await_votes(now, slot);
+                    observer.start_timing_votes(now, slot);
                 } else {
                     observer.record_message((now, TIMER), PEER, ObservedMessage::Vote(slot), None);
                 }
@@ -313,11 +313,11 @@ mod tests {
         let mut observer = observer();
         for (view, gives_up, waited) in [(1, false, 500), (5, false, 501), (9, true, 1_200)] {
             let (view, began) = (View::new(view), Millis::from_secs(view));
-            observer.await_proposal(began, view, true);
-            observer.await_proposal(began.plus(Millis::new(400)), view, true);
+            observer.update_proposal_wait(began, view, true);
+            observer.update_proposal_wait(began.plus(Millis::new(400)), view, true);
             if gives_up {
                 observer.abandon_view(view, PEER);
-                observer.await_proposal(began.plus(TIMER), view, true);
+                observer.update_proposal_wait(began.plus(TIMER), view, true);
             }
             observer.record_proposal((began.plus(Millis::new(waited)), TIMER), view, PEER);
             observer.abandon_view(view, PEER);
@@ -331,7 +331,7 @@ mod tests {
     #[test]
     fn an_invalid_vote_counts_as_rejected_and_not_as_a_vote() {
         let (mut observer, slot) = (observer(), (StatementKind::Vote, Slot::view(View::new(1))));
-        observer.await_votes(Millis::ZERO, slot);
+        observer.start_timing_votes(Millis::ZERO, slot);
         observer.record_message(
             (Millis::ZERO, TIMER),
             PEER,

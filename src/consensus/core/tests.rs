@@ -19,7 +19,7 @@ use crate::{
     SignedTimeoutView, StableCheckpoint, StateSnapshot, Timeout, TimeoutCertificate, ViewTimes, Vote,
     limits::{MAX_BLOCK_BYTES, MAX_GOSSIP_BYTES, MIN_BLOCK_SIZE_LIMIT},
     message::certificates_bytes,
-    voting::certificate::{proposal_statement, statement, timeout_statement, vote_statement},
+    voting::certificate::{bytes_to_sign, proposal_statement, timeout_statement, vote_statement},
 };
 use quorate_types::{
     Committee, Digest, Epoch, Evidence, Height, InclusionProof, Millis, Protocol, ReplicaIndex, SecretKey,

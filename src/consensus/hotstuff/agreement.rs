@@ -106,7 +106,7 @@ impl Agreement for Machine<HotStuff> {
             return;
         }
         // A silent leader's turn is expected to time out, so this is no sign that peers lack commands.
-        if self.protocol.pacemaker.is_short_turn() && self.time_out() {
+        if self.protocol.pacemaker.is_leader_unresponsive() && self.time_out() {
             return;
         }
         if !self.time_out()
@@ -124,7 +124,7 @@ impl Agreement for Machine<HotStuff> {
         while self.try_vote() || self.try_certify() || self.try_join_timeout() || self.try_propose() {}
         let is_owed = self.protocol.candidate.is_none()
             && (self.pending.has_pending_from(self.me) || self.certificates_show_pending_work());
-        self.observer.await_proposal(now, self.view(), is_owed); // CONS-O3
+        self.observer.update_proposal_wait(now, self.view(), is_owed); // CONS-O3
         if self.is_awake() {
             self.protocol.pacemaker.start_timer(now);
         } else {
@@ -136,7 +136,7 @@ impl Agreement for Machine<HotStuff> {
         self.protocol.pacemaker.deadline()
     }
 
-    fn usual_timer(&self) -> Millis {
+    fn base_view_timeout(&self) -> Millis {
         self.protocol.pacemaker.base_timeout()
     }
 
@@ -146,7 +146,7 @@ impl Agreement for Machine<HotStuff> {
 
     fn own_statements(&self) -> Vec<Message> {
         let view = self.view();
-        let mut messages = vec![Message::Certificates(self.certificates())];
+        let mut messages = vec![Message::Certificates(self.highest_certificates())];
         messages.extend(self.protocol.own_proposal.clone().map(Message::Proposal));
         messages.extend(self.own_vote_in(view).cloned().map(Message::Vote));
         let timeout = self.protocol.safety.last_timeout().filter(|timeout| timeout.view == view);
@@ -169,7 +169,7 @@ impl Agreement for Machine<HotStuff> {
         !self.pending.is_empty() || self.certificates_show_pending_work()
     }
 
-    fn kept_statements(&self) -> (usize, usize) {
+    fn stored_statement_counts(&self) -> (usize, usize) {
         (self.protocol.votes.len(), self.protocol.pacemaker.timeout_count())
     }
 
@@ -207,7 +207,7 @@ impl Agreement for Machine<HotStuff> {
 
     /// Applies a verified quorum certificate: raises the highest QC, advances the view, and commits any
     /// blocks whose commit rule `qc` satisfies (rules HS-V2, HS-P1, HS-C1).
-    fn absorb_qc(&mut self, qc: &Verified<QuorumCertificate>) {
+    fn apply_qc(&mut self, qc: &Verified<QuorumCertificate>) {
         if !self.protocol.safety.raise_high_qc(qc) {
             return;
         }
@@ -224,19 +224,19 @@ impl Agreement for Machine<HotStuff> {
         }
     }
 
-    fn has_arrived(&self, qc: &QuorumCertificate) -> bool {
+    fn has_blocks_for(&self, qc: &QuorumCertificate) -> bool {
         self.tree.path_from_tip(qc.block).is_some()
     }
 
-    fn certify_answer(&self, chain: Vec<Arc<Block>>) -> Option<Message> {
+    fn build_fetch_response(&self, chain: Vec<Arc<Block>>) -> Option<Message> {
         self.certified_prefix(chain).map(Message::BlockResponse)
     }
 
-    fn tip_moved(&mut self) {
+    fn on_committed_block_changed(&mut self) {
         self.protocol.pacemaker.record_commit(self.tree.committed_view());
     }
 
-    fn go_on(&mut self) {
+    fn resume_after_checkpoint(&mut self) {
         let high_qc = self.high_qc().clone();
         if self.tree.path_from_tip(high_qc.get().block).is_some() {
             self.commit_with_qc(high_qc.get());
@@ -246,7 +246,7 @@ impl Agreement for Machine<HotStuff> {
         }
     }
 
-    fn restate(&self) -> ProtocolSafetyState {
+    fn safety_state_to_store(&self) -> ProtocolSafetyState {
         let HotStuff { safety, pacemaker, own_proposal, .. } = &self.protocol;
         ProtocolSafetyState::HotStuff(Box::new(HotStuffSafety {
             vote: safety.last_vote().cloned(),

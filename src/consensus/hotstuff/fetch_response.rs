@@ -47,7 +47,7 @@ impl Machine<HotStuff> {
         let chain = self.record_fetch_outcome(from, chain, |core, block| !core.tree.contains(block.id()))?;
         for (block, certificate) in chain {
             self.store_block(&block);
-            self.absorb_qc(&certificate);
+            self.apply_qc(&certificate);
             self.commit_with_qc(certificate.get());
         }
         Ok(())

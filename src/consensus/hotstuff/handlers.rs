@@ -25,7 +25,7 @@ const STALE_VOTE_LAG_VIEWS: u64 = 3;
 impl Machine<HotStuff> {
     /// Answers a stale message with the newest certificates (rule HS-P6).
     fn reply_with_certificates(&mut self, now: Millis, to: ReplicaIndex) {
-        let newest = Message::Certificates(self.certificates());
+        let newest = Message::Certificates(self.highest_certificates());
         self.reply_to_lagging_peer(now, to, [newest]);
     }
 
@@ -62,7 +62,7 @@ impl Machine<HotStuff> {
             None => {
                 // HS-P5: a new proposal for the current view.
                 self.protocol.pacemaker.mark_responsive(leader);
-                self.observer.record_proposal((now, self.usual_timer()), view, leader);
+                self.observer.record_proposal((now, self.base_view_timeout()), view, leader);
                 self.add_pending_commands_of(&block);
                 self.protocol.candidate = Some(CandidateProposal { block, justify, entry });
                 Ok(())
@@ -83,7 +83,7 @@ impl Machine<HotStuff> {
     {
         let Proposal { block, entry, .. } = proposal.get();
         let justify = self.verify_qc(block.justify())?;
-        self.absorb_qc(&justify);
+        self.apply_qc(&justify);
         let entry = entry.as_ref().map(|tc| self.verify_tc(tc.clone())).transpose()?.flatten();
         if let Some(tc) = &entry {
             self.apply_tc(tc);
@@ -168,7 +168,7 @@ impl Machine<HotStuff> {
         self.record_statements([SlotStatement::from_timeout(&timeout)], SignatureVerified::Yes);
         // HS-P2: apply the certificates before checking the view.
         let high_qc = self.verify_qc(&timeout.high_qc)?;
-        self.absorb_qc(&high_qc);
+        self.apply_qc(&high_qc);
         timeout.high_qc = high_qc.into_inner();
         // Drop the TC after use. No signature covers it, so a peer could make the stored timeout arbitrarily
         // large.
@@ -207,7 +207,7 @@ impl Machine<HotStuff> {
         // A QC that is not higher changes nothing, so it need not be verified.
         if certificates.high_qc.view > self.protocol.safety.high_qc().get().view {
             let qc = self.verify_qc(&certificates.high_qc)?;
-            self.absorb_qc(&qc);
+            self.apply_qc(&qc);
         }
         certificates.high_tc.map_or(Ok(()), |tc| self.apply_tc_if_newer(&tc))
     }

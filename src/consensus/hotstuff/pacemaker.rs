@@ -135,7 +135,7 @@ impl Pacemaker {
         rises
     }
 
-    pub(super) fn keep_tc(&mut self, tc: &Verified<TimeoutCertificate>) {
+    pub(super) fn store_tc_if_higher(&mut self, tc: &Verified<TimeoutCertificate>) {
         if self.high_tc.as_ref().is_none_or(|known| known.get().view < tc.get().view) {
             self.high_tc = Some(tc.clone());
         }
@@ -151,9 +151,12 @@ impl Pacemaker {
             self.record_view_duration(now);
             let silence = self.silent.get_mut(&self.size.leader(self.view));
             let last_sign = silence.map_or(now, |silence| *silence.last_seen.get_or_insert(now));
-            self.skips_leader = self.is_short_turn() && last_sign.plus(self.times.base) <= now;
-            self.deadline =
-                Some(now.plus(if self.skips_leader { ABSENT_LEADER_TIMER } else { self.duration() }));
+            self.skips_leader = self.is_leader_unresponsive() && last_sign.plus(self.times.base) <= now;
+            self.deadline = Some(now.plus(if self.skips_leader {
+                ABSENT_LEADER_TIMER
+            } else {
+                self.current_view_timeout()
+            }));
         }
     }
 
@@ -164,7 +167,7 @@ impl Pacemaker {
 
     /// Returns whether the current view is expected to fail, because its leader missed its last turn to
     /// propose.
-    pub(super) fn is_short_turn(&self) -> bool {
+    pub(super) fn is_leader_unresponsive(&self) -> bool {
         self.silent_leader_record().is_some()
     }
 
@@ -218,18 +221,18 @@ impl Pacemaker {
     pub(super) fn timer_expired(&mut self, now: Millis) -> bool {
         let ended = self.deadline.is_some_and(|deadline| deadline <= now);
         if ended {
-            self.deadline = Some(now.plus(self.duration()));
+            self.deadline = Some(now.plus(self.current_view_timeout()));
         }
         ended
     }
 
     /// Returns whether the timeout has grown to its maximum because many views passed without a commit.
-    pub(super) fn has_longest_timer(&self) -> bool {
+    pub(super) fn is_timeout_at_maximum(&self) -> bool {
         self.timeout_with_backoff() >= self.times.most
     }
 
     /// Returns the timeout of the current view (rule HS-P5).
-    pub(super) fn duration(&self) -> Millis {
+    pub(super) fn current_view_timeout(&self) -> Millis {
         let grown = self.timeout_with_backoff();
         match self.silent_leader_record() {
             None => grown,
@@ -273,7 +276,7 @@ impl Pacemaker {
 
     /// Marks the current leader as silent, because it sent no proposal in its view.
     pub(super) fn mark_silent(&mut self) {
-        let (leader, given) = (self.leader(self.view), self.duration());
+        let (leader, given) = (self.leader(self.view), self.current_view_timeout());
         let had_whole_timer =
             self.silent_leader_record().is_some_and(|silence| self.gets_full_timeout(silence));
         let silence = self.silent.entry(leader).or_default();
@@ -353,12 +356,12 @@ mod tests {
         let mut pacemaker = pacemaker();
         let mut durations = Vec::new();
         for view in 1..=11 {
-            durations.push(pacemaker.duration().as_millis());
+            durations.push(pacemaker.current_view_timeout().as_millis());
             pacemaker.enter(View::new(view));
         }
         assert_eq!(durations, [1000, 1000, 1000, 1000, 1500, 2250, 3375, 5062, 7593, 8000, 8000]);
         pacemaker.record_commit(View::new(8));
-        assert_eq!(pacemaker.duration(), Millis::from_secs(1));
+        assert_eq!(pacemaker.current_view_timeout(), Millis::from_secs(1));
     }
 
     /// Tests the shortened timeout for leaders that missed their last turn (rule HS-P5).
@@ -367,19 +370,19 @@ mod tests {
         let mut pacemaker = pacemaker();
         let leader = pacemaker.leader(pacemaker.view());
         pacemaker.mark_silent();
-        assert_eq!(pacemaker.duration(), Millis::new(125));
+        assert_eq!(pacemaker.current_view_timeout(), Millis::new(125));
         pacemaker.mark_responsive(leader);
-        assert_eq!(pacemaker.duration(), Millis::from_secs(1));
+        assert_eq!(pacemaker.current_view_timeout(), Millis::from_secs(1));
     }
 
     /// Tests rule HS-P5. A large block on a slow network needs the longer timeouts that backoff provides, and
     /// by then every leader has missed a turn.
     #[test]
-    fn a_silent_leader_gets_the_full_timeout_while_it_exceeds_any_that_it_missed() {
+    fn a_silent_leader_gets_the_full_timeout_if_it_has_only_missed_shorter_ones() {
         let mut pacemaker = pacemaker();
         let mut durations = Vec::new();
         for view in 1..=15 {
-            durations.push(pacemaker.duration().as_millis());
+            durations.push(pacemaker.current_view_timeout().as_millis());
             pacemaker.mark_silent();
             pacemaker.enter(View::new(view));
         }
@@ -387,7 +390,7 @@ mod tests {
         assert_eq!(durations, [&growing[..], &[1000, 1000]].concat());
         pacemaker.enter(View::new(super::MAX_VIEWS_WITH_SHORT_TURNS));
         assert_eq!(
-            pacemaker.duration().as_millis(),
+            pacemaker.current_view_timeout().as_millis(),
             8000,
             "turns are no longer shortened after many views without a commit"
         );
@@ -403,7 +406,7 @@ mod tests {
             let mut whole = vec![Vec::new(); replicas];
             for view in 1..=2_000 * replicas as u64 {
                 pacemaker.record_commit(pacemaker.view());
-                if pacemaker.duration() == Millis::from_secs(1) {
+                if pacemaker.current_view_timeout() == Millis::from_secs(1) {
                     whole[pacemaker.leader(pacemaker.view()).as_usize()].push(view / replicas as u64);
                 }
                 pacemaker.mark_silent();
@@ -430,7 +433,7 @@ mod tests {
                 pacemaker.record_view_success();
             }
             pacemaker.start_timer(now);
-            pacemaker.duration().as_millis()
+            pacemaker.current_view_timeout().as_millis()
         };
         assert_eq!(after(4, 30), 480);
         assert_eq!(after(1, 500), 1_000, "the timeout never exceeds the initial one");
@@ -446,7 +449,7 @@ mod tests {
         pacemaker.set_timer_adjustment(TimerAdjustment { distrusted, halves_timer: true });
         let mut durations = Vec::new();
         for view in 1..=14 {
-            durations.push(pacemaker.duration().as_millis());
+            durations.push(pacemaker.current_view_timeout().as_millis());
             pacemaker.enter(View::new(view));
         }
         assert_eq!(durations[..6], [500, 125, 500, 500, 750, 282]);

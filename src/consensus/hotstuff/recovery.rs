@@ -95,7 +95,7 @@ impl Machine<HotStuff> {
             self.recover_certificate(&Verified::new_unchecked(qc));
         }
         if let Some(tc) = tc {
-            self.protocol.pacemaker.keep_tc(&Verified::new_unchecked(tc));
+            self.protocol.pacemaker.store_tc_if_higher(&Verified::new_unchecked(tc));
         }
     }
 

@@ -278,7 +278,7 @@ mod tests {
             self.safety.may_propose(&self.signer, View::new(view))
         }
 
-        fn signs_timeout(&mut self, view: u64) -> bool {
+        fn try_sign_timeout(&mut self, view: u64) -> bool {
             self.safety.time_out(&mut self.signer, View::new(view), None).is_some()
         }
     }
@@ -335,9 +335,9 @@ mod tests {
         assert_eq!(vote(&mut replica, 5, 3), Err(VoteRefusal::AlreadyVoted));
         assert_eq!(vote(&mut replica, 4, 3), Err(VoteRefusal::AlreadyVoted));
         assert_eq!(replica.signer.signed_slot().view, View::new(5));
-        assert!(replica.signs_timeout(7));
+        assert!(replica.try_sign_timeout(7));
         assert_eq!(replica.signer.signed_slot().view, View::new(7));
-        assert!(!replica.signs_timeout(7), "only one timeout is signed per view");
+        assert!(!replica.try_sign_timeout(7), "only one timeout is signed per view");
         assert!(!replica.may_propose(7) && replica.may_propose(8));
         assert_eq!(vote(&mut replica, 6, 5), Err(VoteRefusal::TimedOut));
         assert_eq!(vote(&mut replica, 7, 5), Err(VoteRefusal::TimedOut));

@@ -126,7 +126,7 @@ impl Machine<HotStuff> {
     /// Forms the current view's QC from votes, or its TC from timeouts, and enters the next view.
     pub(super) fn try_certify(&mut self) -> bool {
         if let Some(qc) = self.protocol.votes.certificate(Slot::view(self.view())) {
-            self.absorb_qc(&qc);
+            self.apply_qc(&qc);
             return true;
         }
         let Some(tc) = self.protocol.pacemaker.timeout_certificate() else { return false };
@@ -134,7 +134,7 @@ impl Machine<HotStuff> {
         // The next leader may have missed one of these timeouts, and would then wait for this certificate.
         let leader = self.protocol.pacemaker.leader(self.view());
         if leader != self.me {
-            let message = Message::Certificates(self.certificates());
+            let message = Message::Certificates(self.highest_certificates());
             self.outputs.push_back(Output::Send { to: leader, message });
         }
         true
@@ -167,9 +167,9 @@ impl Machine<HotStuff> {
     }
 
     pub(super) fn apply_tc(&mut self, tc: &Verified<TimeoutCertificate>) {
-        self.absorb_qc(&tc.high_qc());
-        self.protocol.pacemaker.keep_tc(tc);
-        let had_longest_timer = self.protocol.pacemaker.has_longest_timer();
+        self.apply_qc(&tc.high_qc());
+        self.protocol.pacemaker.store_tc_if_higher(tc);
+        let had_longest_timer = self.protocol.pacemaker.is_timeout_at_maximum();
         if self.enter_after(tc.get().view) && had_longest_timer {
             self.block_size_limit.record_view_failure();
         }
@@ -217,7 +217,7 @@ impl Machine<HotStuff> {
         self.tree.prune(self.protocol.safety.high_qc().get().block);
     }
 
-    pub(super) fn certificates(&self) -> Certificates {
+    pub(super) fn highest_certificates(&self) -> Certificates {
         let high_qc = self.protocol.safety.high_qc().get().clone();
         let high_tc =
             self.protocol.pacemaker.high_tc().map(Verified::get).filter(|tc| tc.view > high_qc.view).cloned();

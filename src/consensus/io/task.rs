@@ -48,14 +48,14 @@ const LOG_TARGET: &str = "quorate::consensus::task";
 
 /// The maximum number of inputs processed in one iteration of the event loop. The outputs of an iteration are
 /// executed together, with one journal sync.
-const ROUND_INPUTS: usize = 256;
+const MAX_INPUTS_PER_ITERATION: usize = 256;
 
 /// The interval at which the task checks the links and publishes its status.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The maximum time that one iteration of the event loop spends on inputs before it executes the outputs. The
 /// delay is too short for a peer to notice.
-const ROUND_TIME: Duration = Duration::from_millis(5);
+const MAX_ITERATION_TIME: Duration = Duration::from_millis(5);
 
 /// The cooldown during which nothing is read from a peer that sent an invalid message (rule CONS-L2). It
 /// limits such a peer to 100 messages per second, each costing at most the signature checks of a few
@@ -119,7 +119,7 @@ async fn event_loop(
         }
         task.throttle_invalid_sender(&mut inbox);
         let round_began = Instant::now();
-        for _ in 0..ROUND_INPUTS {
+        for _ in 0..MAX_INPUTS_PER_ITERATION {
             // Alternate between peer messages and application requests, so that neither starves the other.
             let inbound = if task.is_application_behind() { None } else { inbox.try_recv() };
             let request = requests.try_recv().ok();
@@ -132,7 +132,7 @@ async fn event_loop(
                 task.serve_batch(request, &mut requests)?;
                 task.throttle_invalid_sender(&mut inbox);
             }
-            if is_idle || round_began.elapsed() >= ROUND_TIME {
+            if is_idle || round_began.elapsed() >= MAX_ITERATION_TIME {
                 break;
             }
         }
@@ -358,7 +358,7 @@ impl<D: Disk> ConsensusTask<D> {
                     self.pending_outputs.push(PendingOutput::Answer(answer, result));
                 }
             }
-            ConsensusRequest::SubmitAll(commands) => self.submit_own(commands),
+            ConsensusRequest::SubmitAll(commands) => self.submit_own_commands(commands),
             ConsensusRequest::Endorse { notes, then, submit, durable } => {
                 // Collect the core's earlier outputs first, to preserve their order.
                 self.collect_outputs()?;
@@ -373,7 +373,7 @@ impl<D: Disk> ConsensusTask<D> {
                 });
                 self.pending_outputs.extend(frames);
                 self.pending_outputs.extend(durable.map(PendingOutput::Durable));
-                self.submit_own(submit);
+                self.submit_own_commands(submit);
             }
             ConsensusRequest::Remind { to, endorsements } => {
                 let frames = endorsements.into_iter().map(|endorsement| PendingOutput::Frame {
@@ -428,7 +428,7 @@ impl<D: Disk> ConsensusTask<D> {
         result
     }
 
-    fn submit_own(&mut self, commands: Vec<Command>) {
+    fn submit_own_commands(&mut self, commands: Vec<Command>) {
         self.has_new_commands |= !commands.is_empty();
         if self.core.handle(self.now(), Input::QueueAll(commands.clone())).is_ok() {
             return;

@@ -37,7 +37,7 @@ where
     /// Sends a block request to the next peer if one is due.
     pub(super) fn request_blocks(&mut self, now: Millis) {
         let arrived = self.fetch.target().is_some_and(|target| {
-            target.get().height <= self.tree.committed_height() || self.has_arrived(target.get())
+            target.get().height <= self.tree.committed_height() || self.has_blocks_for(target.get())
         });
         if arrived {
             self.fetch.clear_target();
@@ -70,7 +70,7 @@ where
         chain.retain(|block| block.height() > request.above);
         let chain = truncate_to_response_limit(chain);
         let bytes = chain.iter().map(|block| block.size_bytes()).sum();
-        if let Some(message) = self.certify_answer(chain) {
+        if let Some(message) = self.build_fetch_response(chain) {
             self.rate_limiter.charge(now, to, ResponseKind::Blocks, bytes);
             self.outputs.push_back(Output::Send { to, message });
         }

@@ -25,7 +25,7 @@ where
     /// Handles the end of the epoch by treating its last block as a checkpoint (rule CONS-E2).
     pub(super) fn handle_epoch_end(&mut self, end: EpochEnd, state: SnapshotId, installed: Height) {
         let height = end.last.block.height();
-        self.checkpoints.await_end(end);
+        self.checkpoints.schedule_final_checkpoint(end);
         self.handle_state(height, state, installed);
     }
 
@@ -34,7 +34,7 @@ where
     pub(super) fn handle_initial_state(&mut self, snapshot: StateSnapshot) {
         let genesis = StableCheckpoint::genesis(&self.committee);
         let genesis = genesis.filter(|genesis| genesis.get().checkpoint().state == snapshot.id());
-        if let Some(genesis) = genesis.filter(|_| self.checkpoints.stable().is_none()) {
+        if let Some(genesis) = genesis.filter(|_| self.checkpoints.stable_checkpoint().is_none()) {
             self.install_checkpoint(genesis, snapshot);
         }
     }
@@ -55,7 +55,11 @@ where
             self.outputs.push_back(Output::Persist(ConsensusRecord::CheckpointVote(vote)));
         }
         let vote = self.signer.checkpoint_votes().find(|vote| vote.checkpoint == checkpoint)?.clone();
-        let stable = self.checkpoints.stable().map(|stable| &stable.get().qc).filter(|qc| qc.block == block);
+        let stable = self
+            .checkpoints
+            .stable_checkpoint()
+            .map(|stable| &stable.get().qc)
+            .filter(|qc| qc.block == block);
         let qc = self.tree.tip_certificate().or(stable).cloned();
         Some(ClosingStatement { vote, qc: qc.unwrap_or_else(|| QuorumCertificate::genesis(&self.committee)) })
     }
@@ -84,7 +88,7 @@ where
 
     /// Sends the newest stable checkpoint to a peer that lacks it (rule CONS-K1).
     fn send_stable_checkpoint(&mut self, now: Millis, to: ReplicaIndex) {
-        if let Some(stable) = self.checkpoints.stable()
+        if let Some(stable) = self.checkpoints.stable_checkpoint()
             && self.rate_limiter.admit(now, to, ResponseKind::Checkpoint, 0)
         {
             let message = Message::Checkpoint(stable.get().clone());
@@ -102,7 +106,7 @@ where
             self.mark_journal_lost(vote.verify(&self.committee)?.get().checkpoint.view);
             return Ok(());
         }
-        if vote.voter == from && self.checkpoints.lacks_stable(from, vote.checkpoint.height) {
+        if vote.voter == from && self.checkpoints.peer_lacks_stable_checkpoint(from, vote.checkpoint.height) {
             self.send_stable_checkpoint(now, from);
         }
         if !self.checkpoints.is_new_vote(&vote) {
@@ -127,7 +131,7 @@ where
     /// Handles a certified checkpoint. If its height is already committed, it is compared with the local
     /// state. Otherwise it is kept until then.
     pub(super) fn handle_checkpoint(&mut self, checkpoint: StableCheckpoint) -> Result<(), InputRejection> {
-        if self.checkpoints.wants_certificate(checkpoint.height()) {
+        if self.checkpoints.needs_certificate(checkpoint.height()) {
             self.apply_checkpoint(checkpoint)?;
         }
         Ok(())
@@ -141,8 +145,8 @@ where
         let StableCheckpoint { certificate, qc } = verified.get().clone();
         self.detect_lost_journal_in_checkpoint(&certificate);
         self.detect_lost_journal_in_qc(vote_kind(self.committee.protocol()), &qc);
-        self.absorb_qc(&Verified::new_unchecked(qc));
-        self.checkpoints.keep_certificate(Verified::new_unchecked(certificate));
+        self.apply_qc(&Verified::new_unchecked(qc));
+        self.checkpoints.store_certificate(Verified::new_unchecked(certificate));
         self.resolve_checkpoints();
         Ok(verified)
     }
@@ -190,7 +194,8 @@ where
 
     /// Sends a chunk request to the next peer if one is due.
     pub(super) fn request_chunks(&mut self, now: Millis) {
-        let stable = self.checkpoints.stable().map_or(Height::ZERO, |stable| stable.get().height());
+        let stable =
+            self.checkpoints.stable_checkpoint().map_or(Height::ZERO, |stable| stable.get().height());
         self.transfer.cancel_if_obsolete(self.tree.committed_height(), stable);
         if let Some((to, request)) = self.transfer.next_request(now) {
             self.outputs.push_back(Output::Send { to, message: Message::ChunkRequest(request) });
@@ -222,14 +227,14 @@ where
         let Checkpoint { height, view, block, .. } = certificate.checkpoint;
         if height > self.tree.committed_height() {
             self.tree.jump_to(height, view, block);
-            self.tip_moved();
+            self.on_committed_block_changed();
         }
-        self.absorb_qc(&Verified::new_unchecked(qc));
+        self.apply_qc(&Verified::new_unchecked(qc));
         self.checkpoints.set_stable(checkpoint.clone());
         self.checkpoints.record_install(height);
         let (checkpoint, restated) = (checkpoint.into_inner(), self.state_for_checkpoint_record());
         self.outputs.push_back(Output::Install { checkpoint, snapshot, restated });
-        self.go_on();
+        self.resume_after_checkpoint();
     }
 
     /// Searches a checkpoint certificate for a vote of this replica that is missing from its journal (rule
@@ -244,7 +249,7 @@ where
     /// Returns the safety state and uncommitted blocks to store in a checkpoint record (rule CONS-K3).
     fn state_for_checkpoint_record(&self) -> Box<SavedConsensusState> {
         Box::new(SavedConsensusState {
-            safety: self.restate(),
+            safety: self.safety_state_to_store(),
             uncommitted: self.tree.uncommitted_by_height(),
         })
     }
@@ -252,7 +257,7 @@ where
     /// Compares certified checkpoints with the local state, and outputs each one as stable or diverged (rule
     /// CONS-K2).
     fn resolve_checkpoints(&mut self) {
-        let older = self.checkpoints.stable().map(|stable| stable.get().height());
+        let older = self.checkpoints.stable_checkpoint().map(|stable| stable.get().height());
         while let Some(settled) = self.checkpoints.compare_next_certificate() {
             if let (CheckpointOutcome::Stable(..), Some(older)) = (&settled, older) {
                 self.tree.forget_through(older);

@@ -70,12 +70,12 @@ where
         commands: Vec<Command>,
     ) -> Result<(), InputRejection> {
         let BatchAdmission { committed, is_full, .. } = self.pending.insert_batch(from, commands);
-        self.send_commit_notice(now, from, committed);
+        self.send_committed_digests(now, from, committed);
         if is_full { Err(InputRejection::PendingFull) } else { Ok(()) }
     }
 
     /// Notifies a peer which of the commands that it sent are already committed (rule CONS-D1).
-    fn send_commit_notice(&mut self, now: Millis, to: ReplicaIndex, committed: Vec<Digest>) {
+    fn send_committed_digests(&mut self, now: Millis, to: ReplicaIndex, committed: Vec<Digest>) {
         if !committed.is_empty() && self.rate_limiter.admit(now, to, ResponseKind::Committed, 0) {
             let position = self.position();
             let messages = position.into_iter().chain([Message::Committed(committed)]);
@@ -85,7 +85,7 @@ where
 
     /// Records that peer `by` reports these commands as committed. A pending command is dropped once f + 1
     /// peers have reported it (rule CONS-D1).
-    pub(super) fn handle_commit_notice(&mut self, by: ReplicaIndex, digests: Vec<Digest>) {
+    pub(super) fn handle_committed_digests(&mut self, by: ReplicaIndex, digests: Vec<Digest>) {
         let one_honest = self.committee.size().one_honest();
         digests.into_iter().for_each(|digest| self.pending.record_commit_report(digest, by, one_honest));
     }

@@ -270,8 +270,10 @@ pub enum InvalidProposal {
     NoEntry,
     /// The proposal's timeout certificate contains a quorum certificate that is newer than the certificate of
     /// the proposed block's parent.
-    #[error("the block's justifying certificate is older than the highest quorum certificate in the proposal's \
-         timeout certificate")]
+    #[error(
+        "the block's justifying certificate is older than the highest quorum certificate in the proposal's \
+         timeout certificate"
+    )]
     StaleJustification,
     /// The PBFT new-view message requires a different block at this height.
     #[error("the new-view message requires a different block at this height")]
@@ -315,7 +317,9 @@ pub enum InputRejection {
     OtherProtocol,
     /// A batch is too large, or a proposal's batch references do not form a valid block (rules BATCH-1,
     /// BATCH-3).
-    #[error("a command batch is too large, or the batches that a proposal refers to do not form a valid block")]
+    #[error(
+        "a command batch is too large, or the batches that a proposal refers to do not form a valid block"
+    )]
     BatchOutOfBounds,
     /// A batch that a proposal refers to did not arrive in time (rule BATCH-4). Its submitter or a link may
     /// be at fault.

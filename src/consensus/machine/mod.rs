@@ -87,7 +87,7 @@ pub(crate) trait Agreement {
     /// Returns when the protocol's next timer expires.
     fn deadline(&self) -> Option<Millis>;
     /// Returns the view timeout that applies right after a commit.
-    fn usual_timer(&self) -> Millis;
+    fn base_view_timeout(&self) -> Millis;
     /// Applies the shorter leader timeouts that the application requests (rule CONS-O4).
     fn set_timer_adjustment(&mut self, caution: TimerAdjustment);
     /// Returns this replica's signed messages for the current view and the proof of entering it, for a peer
@@ -104,7 +104,7 @@ pub(crate) trait Agreement {
     /// Returns whether the replica has work to agree on, as opposed to being idle.
     fn is_awake(&self) -> bool;
     /// Returns the number of stored votes, and the number of stored timeouts or view changes.
-    fn kept_statements(&self) -> (usize, usize);
+    fn stored_statement_counts(&self) -> (usize, usize);
 
     /// Returns the highest known quorum certificate.
     fn high_qc(&self) -> &Verified<QuorumCertificate>;
@@ -115,22 +115,22 @@ pub(crate) trait Agreement {
         qc: &QuorumCertificate,
     ) -> Result<Verified<QuorumCertificate>, ConsensusVerifyError>;
     /// Applies a verified certificate: outputs the blocks that it commits, and fetches any that are missing.
-    fn absorb_qc(&mut self, qc: &Verified<QuorumCertificate>);
+    fn apply_qc(&mut self, qc: &Verified<QuorumCertificate>);
     /// Returns whether the replica has all the blocks that `qc` will eventually commit.
-    fn has_arrived(&self, qc: &QuorumCertificate) -> bool;
+    fn has_blocks_for(&self, qc: &QuorumCertificate) -> bool;
     /// Builds a fetch response from `chain`, lowest block first. Returns `None` if the requester could not
     /// verify any of the blocks.
-    fn certify_answer(&self, chain: Vec<Arc<Block>>) -> Option<Message>;
+    fn build_fetch_response(&self, chain: Vec<Arc<Block>>) -> Option<Message>;
 
     /// Updates the protocol state after the newest committed block changed, through a commit or an installed
     /// checkpoint.
-    fn tip_moved(&mut self);
+    fn on_committed_block_changed(&mut self);
     /// Resumes after a checkpoint is installed. Blocks that were waiting for their ancestors may now be
     /// committed.
-    fn go_on(&mut self);
+    fn resume_after_checkpoint(&mut self);
 
     /// Returns the safety state to store in a checkpoint record (rule CONS-K3).
-    fn restate(&self) -> ProtocolSafetyState;
+    fn safety_state_to_store(&self) -> ProtocolSafetyState;
     /// Restores a quorum certificate from the journal.
     fn recover_certificate(&mut self, qc: &Verified<QuorumCertificate>);
     /// Replays a protocol-specific journal record.
@@ -241,7 +241,7 @@ impl<P> Machine<P> {
     }
 
     pub(crate) fn stable_checkpoint(&self) -> Option<&StableCheckpoint> {
-        self.checkpoints.stable().map(Verified::get)
+        self.checkpoints.stable_checkpoint().map(Verified::get)
     }
 
     pub(crate) const fn installed_height(&self) -> Height {
@@ -301,7 +301,7 @@ where
             Input::Message { from, message } => {
                 let received = ObservedMessage::from_message(from, &message);
                 let result = self.handle_message(now, from, message);
-                self.observer.record_message((now, self.usual_timer()), from, received, result.err());
+                self.observer.record_message((now, self.base_view_timeout()), from, received, result.err());
                 result
             }
             Input::Submit(command) => self.handle_submission(CommandClass::Own, command),
@@ -348,7 +348,7 @@ where
         for (kind, before) in VOTE_KINDS.into_iter().zip(voted) {
             let slot = self.signer.last_signed_slot(kind);
             if slot != before {
-                self.observer.await_votes(now, (kind, slot));
+                self.observer.start_timing_votes(now, (kind, slot));
             }
         }
         self.request_blocks(now);
@@ -372,7 +372,7 @@ where
             | Message::Pbft(_) => self.handle_statement(now, from, message),
             Message::Commands(commands) => self.handle_commands(now, from, commands),
             Message::Committed(digests) => {
-                self.handle_commit_notice(from, digests);
+                self.handle_committed_digests(from, digests);
                 Ok(())
             }
             Message::BlockRequest(request) => {
@@ -406,7 +406,7 @@ where
     }
 
     pub(crate) fn buffer_usage(&self) -> BufferUsage {
-        let (votes, timeouts) = self.kept_statements();
+        let (votes, timeouts) = self.stored_statement_counts();
         BufferUsage {
             votes,
             timeouts,
@@ -422,7 +422,9 @@ where
     /// its pending commands.
     fn redeliver_to(&mut self, to: ReplicaIndex) {
         let mut messages = self.own_statements();
-        messages.extend(self.checkpoints.stable().map(|stable| Message::Checkpoint(stable.get().clone())));
+        messages.extend(
+            self.checkpoints.stable_checkpoint().map(|stable| Message::Checkpoint(stable.get().clone())),
+        );
         messages.extend(self.signer.checkpoint_votes().cloned().map(Message::CheckpointVote));
         let commands = self.pending.oldest_commands_to_gossip(Some(self.me));
         if !commands.is_empty() {

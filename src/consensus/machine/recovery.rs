@@ -73,7 +73,7 @@ where
         let Checkpoint { height, view, block, .. } = *checkpoint.checkpoint();
         if height > self.tree.committed_height() {
             self.tree.jump_to(height, view, block);
-            self.tip_moved();
+            self.on_committed_block_changed();
         }
         self.recover_certificate(&Verified::new_unchecked(checkpoint.qc.clone()));
         self.checkpoints.set_stable(Verified::new_unchecked(checkpoint));
@@ -118,7 +118,7 @@ where
         self.recover_certificate(&Verified::new_unchecked(certificate.clone()));
         let committed = self.tree.commit(block, certificate);
         self.checkpoints.record_commit(&committed);
-        self.tip_moved();
+        self.on_committed_block_changed();
         self.tree.prune(self.high_qc().get().block);
         Ok(committed)
     }
@@ -130,7 +130,7 @@ where
             self.tree.uncommitted_by_height().into_iter().filter(|block| unrestated.contains(&block.id()));
         self.outputs.extend(unstored.map(|block| Output::Persist(ConsensusRecord::Block(block))));
         if let Some(genesis) = StableCheckpoint::genesis(&self.committee)
-            && self.checkpoints.stable().is_none()
+            && self.checkpoints.stable_checkpoint().is_none()
         {
             self.transfer.start_if_idle(genesis, true); // CONS-E3
         }

@@ -151,7 +151,7 @@ mod tests {
     /// Simulates 13 replicas, 4 of them faulty, where a run of seven leaders makes views fail in every
     /// rotation regardless of block size.
     #[test]
-    fn failures_unrelated_to_size_do_not_keep_shrinking_the_limit() {
+    fn view_failures_unrelated_to_block_size_do_not_keep_shrinking_the_limit() {
         let mut capacity = BlockSizeLimit::at_maximum();
         for round in 0..10_000 {
             capacity.record_view_failure();

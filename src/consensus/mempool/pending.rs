@@ -16,7 +16,7 @@ use super::{
 use crate::{
     chain::{
         block::Payload,
-        command::{Command, compact, held_bytes, page_memory_bytes},
+        command::{Command, compact, page_memory_bytes, retained_memory_bytes},
     },
     limits::{
         MAX_BLOCK_BYTES, MAX_BLOCK_COMMANDS, MAX_GOSSIP_BYTES, MAX_GOSSIP_COMMANDS, MAX_ORDINARY_BYTES,
@@ -153,7 +153,7 @@ impl Mempool {
         let entries = || self.queues.values().flat_map(|queue| &queue.entries);
         (
             page_memory_bytes(entries().map(|entry| entry.bytes).sum(), self.len()),
-            held_bytes(entries().map(|entry| &entry.command)),
+            retained_memory_bytes(entries().map(|entry| &entry.command)),
         )
     }
 
@@ -298,7 +298,7 @@ impl Mempool {
         reporters.insert(by);
         if reporters.len() >= enough {
             self.remove(position);
-            self.count_committed(0, 1);
+            self.record_commits_and_compact(0, 1);
         }
     }
 
@@ -313,7 +313,7 @@ impl Mempool {
                 None => drop(self.recent.insert(command.digest())),
             }
         }
-        self.count_committed(1, payload.commands().len());
+        self.record_commits_and_compact(1, payload.commands().len());
     }
 
     fn remove(&mut self, QueuePosition { submitter, index }: QueuePosition) {
@@ -327,7 +327,7 @@ impl Mempool {
         self.released += page_memory_bytes(entry.bytes, 1);
     }
 
-    fn count_committed(&mut self, blocks: u64, commands: usize) {
+    fn record_commits_and_compact(&mut self, blocks: u64, commands: usize) {
         if self.released > MAX_RELEASED_BYTES {
             self.released = 0;
             for SubmitterQueue { entries, .. } in self.queues.values_mut() {
@@ -347,7 +347,7 @@ impl Mempool {
     /// Selects up to `capacity` bytes of commands for the next block. Submitters take turns, oldest command
     /// first. Skips commands that are in the `earlier` blocks or are larger than `capacity`.
     pub(crate) fn next_payload(&mut self, earlier: &[&Payload], capacity: usize) -> Payload {
-        let first = next_turn(&mut self.turn);
+        let first = advance_round_robin(&mut self.turn);
         let indices = earlier
             .iter()
             .flat_map(|payload| self.find_queue_positions(payload))
@@ -389,7 +389,7 @@ impl Mempool {
     /// Returns the oldest pending commands of one submitter, or of all submitters in turn, to gossip to a
     /// peer that may lack them.
     pub(crate) fn oldest_commands_to_gossip(&mut self, submitter: Option<ReplicaIndex>) -> Vec<Command> {
-        let first = next_turn(&mut self.gossip_turn);
+        let first = advance_round_robin(&mut self.gossip_turn);
         let mut bytes = 0;
         self.select_fairly(submitter, first, MAX_GOSSIP_COMMANDS, |entry| {
             let with_this = bytes + entry.bytes;
@@ -445,7 +445,7 @@ enum SelectionDecision {
     DoesNotFit,
 }
 
-fn next_turn(turn: &mut usize) -> usize {
+fn advance_round_robin(turn: &mut usize) -> usize {
     let first = *turn;
     *turn = turn.wrapping_add(1);
     first
@@ -471,7 +471,7 @@ mod tests {
     }
 
     /// Submits commands of one class until its quota is full, and returns how many were accepted.
-    fn flood(pending: &mut Mempool, share: CommandClass, bytes: usize) -> usize {
+    fn submit_until_full(pending: &mut Mempool, share: CommandClass, bytes: usize) -> usize {
         let named = |number| command(&format!("{share:?} {number}"), bytes);
         (0..)
             .take_while(|number| pending.insert(ME, share, named(*number)) == MempoolAdmission::Waits)
@@ -482,9 +482,9 @@ mod tests {
     fn flooding_one_class_does_not_use_the_quota_of_the_others() {
         for (bytes, of_what) in [(0, "commands"), (100_000, "bytes")] {
             let mut pending = Mempool::new(HashKey::default());
-            let ordinary = flood(&mut pending, CommandClass::Ordinary, bytes);
+            let ordinary = submit_until_full(&mut pending, CommandClass::Ordinary, bytes);
             assert!(ordinary <= MAX_ORDINARY_COMMANDS && ordinary * bytes <= MAX_ORDINARY_BYTES, "{of_what}");
-            assert!(flood(&mut pending, CommandClass::Urgent, bytes) > 8, "a flood of {of_what}");
+            assert!(submit_until_full(&mut pending, CommandClass::Urgent, bytes) > 8, "a flood of {of_what}");
             let report = command("report", MAX_COMMAND_BYTES / 2);
             assert_eq!(
                 pending.insert(ME, CommandClass::Own, report),
@@ -493,8 +493,8 @@ mod tests {
             );
         }
         let mut pending = Mempool::new(HashKey::default());
-        assert_eq!(flood(&mut pending, CommandClass::Own, 0), MAX_PENDING_COMMANDS);
-        assert_eq!(flood(&mut pending, CommandClass::Urgent, 0), MAX_URGENT_COMMANDS);
+        assert_eq!(submit_until_full(&mut pending, CommandClass::Own, 0), MAX_PENDING_COMMANDS);
+        assert_eq!(submit_until_full(&mut pending, CommandClass::Urgent, 0), MAX_URGENT_COMMANDS);
     }
 
     #[test]
@@ -502,7 +502,7 @@ mod tests {
         let mut pending = Mempool::new(HashKey::default());
         let first = command("first", 0);
         assert_eq!(pending.insert(ME, CommandClass::Ordinary, first.clone()), MempoolAdmission::Waits);
-        let others = flood(&mut pending, CommandClass::Ordinary, 0);
+        let others = submit_until_full(&mut pending, CommandClass::Ordinary, 0);
         pending.commit_block(&Payload::new(vec![first]));
         assert_eq!(
             pending.insert(ME, CommandClass::Ordinary, command("one more", 0)),

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_limit_ends_a_generation_early() {
+    fn the_cache_rotates_early_when_too_many_commands_commit() {
         let mut remembered = RecentCommands::new(HashKey::default());
         let digest = |number: usize| Digest::of_value(&(number as u64));
         for number in 0..2 * REMEMBERED_COMMANDS {

@@ -1,7 +1,7 @@
 //! The PBFT state of a replica, and its implementation of the `Agreement` trait.
 //!
-//! The protocol steps are in `steps` and `changes`, and the message handlers are in `handlers`. Invariant:
-//! per-slot state is kept only for the current view, and only between the watermarks.
+//! The protocol steps are in `steps` and `view_change`, and the message handlers are in `handlers`.
+//! Invariant: per-slot state is kept only for the current view, and only between the watermarks.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -114,7 +114,7 @@ impl Machine<Pbft> {
         self.check_for_equivocation(current, spoken, checked);
     }
 
-    pub(super) fn status(&self) -> Message {
+    pub(super) fn status_message(&self) -> Message {
         let (view, decided) = (self.protocol.view, self.protocol.high_qc.get().clone());
         Message::Pbft(PbftMessage::Status(PbftStatus { view, decided }))
     }
@@ -178,7 +178,7 @@ impl Agreement for Machine<Pbft> {
             || self.try_start_view()
         {}
         let is_owed = self.protocol.proposals.is_empty() && self.pending.has_pending_from(self.me);
-        self.observer.await_proposal(now, self.view(), is_owed); // CONS-O3
+        self.observer.update_proposal_wait(now, self.view(), is_owed); // CONS-O3
         if self.is_awake() {
             let view = self.protocol.target_view();
             self.protocol.timers.start(now, view);
@@ -192,7 +192,7 @@ impl Agreement for Machine<Pbft> {
         self.protocol.timers.deadline()
     }
 
-    fn usual_timer(&self) -> Millis {
+    fn base_view_timeout(&self) -> Millis {
         self.protocol.timers.base_timeout()
     }
 
@@ -202,11 +202,15 @@ impl Agreement for Machine<Pbft> {
 
     fn own_statements(&self) -> Vec<Message> {
         let open = self.protocol.proposals.values().flat_map(|block| self.own_messages_for(block));
-        [self.status()].into_iter().chain(open.map(Message::Pbft)).chain(self.own_view_change()).collect()
+        [self.status_message()]
+            .into_iter()
+            .chain(open.map(Message::Pbft))
+            .chain(self.own_view_change())
+            .collect()
     }
 
     fn position(&self) -> Option<Message> {
-        Some(self.status())
+        Some(self.status_message())
     }
 
     fn view(&self) -> View {
@@ -218,7 +222,7 @@ impl Agreement for Machine<Pbft> {
         !self.pending.is_empty() || !self.protocol.proposals.is_empty()
     }
 
-    fn kept_statements(&self) -> (usize, usize) {
+    fn stored_statement_counts(&self) -> (usize, usize) {
         (self.protocol.prepares.len() + self.protocol.commits.len(), self.protocol.view_changes.len())
     }
 
@@ -243,7 +247,7 @@ impl Agreement for Machine<Pbft> {
     }
 
     /// Marks the certified block as decided, and commits it once its ancestors are committed (rule PBFT-N5).
-    fn absorb_qc(&mut self, qc: &Verified<QuorumCertificate>) {
+    fn apply_qc(&mut self, qc: &Verified<QuorumCertificate>) {
         self.recover_certificate(qc);
         let height = qc.get().height;
         if height <= self.tree.committed_height() {
@@ -255,11 +259,11 @@ impl Agreement for Machine<Pbft> {
         self.commit_decided();
     }
 
-    fn has_arrived(&self, qc: &QuorumCertificate) -> bool {
+    fn has_blocks_for(&self, qc: &QuorumCertificate) -> bool {
         qc.height <= self.tree.committed_height()
     }
 
-    fn certify_answer(&self, chain: Vec<Arc<Block>>) -> Option<Message> {
+    fn build_fetch_response(&self, chain: Vec<Arc<Block>>) -> Option<Message> {
         let committed = chain.iter().map_while(|block| self.tree.recent_block(block.id()).cloned());
         let committed: Vec<_> = committed.collect();
         // The requester already has the certificate of the newest block that it lacks.
@@ -268,7 +272,7 @@ impl Agreement for Machine<Pbft> {
         answer.map(Message::Pbft)
     }
 
-    fn tip_moved(&mut self) {
+    fn on_committed_block_changed(&mut self) {
         let committed = self.tree.committed_height();
         let pbft = &mut self.protocol;
         pbft.timers.record_commit(pbft.view);
@@ -282,12 +286,12 @@ impl Agreement for Machine<Pbft> {
         self.equivocation_detector.prune_distant_slots(next);
     }
 
-    fn go_on(&mut self) {
+    fn resume_after_checkpoint(&mut self) {
         self.fetch.clear_target();
         self.commit_decided();
     }
 
-    fn restate(&self) -> ProtocolSafetyState {
+    fn safety_state_to_store(&self) -> ProtocolSafetyState {
         ProtocolSafetyState::Pbft(Box::new(self.safety_state()))
     }
 
@@ -322,7 +326,7 @@ impl Agreement for Machine<Pbft> {
 
     fn resume(&mut self) -> Vec<Message> {
         let high_qc = self.protocol.high_qc.clone();
-        self.absorb_qc(&high_qc);
+        self.apply_qc(&high_qc);
         self.own_statements()
     }
 }

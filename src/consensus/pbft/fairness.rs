@@ -54,7 +54,7 @@ impl FairnessMonitor {
     ///
     /// If commands that this replica forwarded to the primary are still pending, returns the earliest time at
     /// which the primary could have ordered them.
-    pub(super) fn check(
+    pub(super) fn check_backlogs(
         &mut self,
         me: ReplicaIndex,
         pending: &Mempool,
@@ -142,7 +142,7 @@ mod tests {
 
     const ME: ReplicaIndex = ReplicaIndex::new(0);
     const OTHER: ReplicaIndex = ReplicaIndex::new(2);
-    const SHARE: u64 = 20_000;
+    const FAIR_SHARE_BYTES: u64 = 20_000;
 
     fn submit(pending: &mut Mempool, submitter: ReplicaIndex, numbers: std::ops::Range<u8>) -> Vec<Command> {
         let command = |number| Command::new([number], vec![0; 9_999]).expect("the size is within the limit");
@@ -160,7 +160,7 @@ mod tests {
         height: u64,
     ) -> Option<Millis> {
         pending.commit_block(&Payload::new(commands.to_vec()));
-        fairness.check(ME, pending, Height::new(height), SHARE, Millis::from_secs(height))
+        fairness.check_backlogs(ME, pending, Height::new(height), FAIR_SHARE_BYTES, Millis::from_secs(height))
     }
 
     #[test]

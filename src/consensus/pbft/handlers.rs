@@ -13,7 +13,7 @@ use crate::{
     message::Message,
     sync::{fetch::CertifiedBlock, rate_limiter::ResponseKind},
     voting::{
-        certificate::{TallyOutcome, Verified, check_signature, statement},
+        certificate::{TallyOutcome, Verified, bytes_to_sign, check_signature},
         vote::Vote,
     },
 };
@@ -45,7 +45,7 @@ impl Machine<Pbft> {
                 Ok(())
             }
             PbftMessage::Block(block) => self.handle_block(from, &block),
-            PbftMessage::Decided(blocks) => self.handle_decided(from, blocks),
+            PbftMessage::Decided(blocks) => self.handle_decided_blocks(from, blocks),
         }
     }
 
@@ -93,7 +93,7 @@ impl Machine<Pbft> {
             Some(known) if known.id() == block.id() => Ok(()),
             Some(_) => Err(InputRejection::SecondProposal),
             None => {
-                self.observer.record_proposal((now, self.usual_timer()), view, leader);
+                self.observer.record_proposal((now, self.base_view_timeout()), view, leader);
                 self.add_pending_commands_of(&block);
                 self.protocol.proposals.insert(height, block);
                 Ok(())
@@ -110,7 +110,7 @@ impl Machine<Pbft> {
     ) -> Result<(), InputRejection> {
         if vote.view > self.protocol.view {
             // This replica missed the new-view message for that view.
-            let status = self.status();
+            let status = self.status_message();
             self.reply_to_lagging_peer(now, from, [status]);
             return Err(InputRejection::ViewAhead);
         }
@@ -130,7 +130,7 @@ impl Machine<Pbft> {
         if votes.contains_vote(&vote) {
             return Ok(());
         }
-        let signed = statement(&self.committee, kind, &(vote.view, vote.height, vote.block));
+        let signed = bytes_to_sign(&self.committee, kind, &(vote.view, vote.height, vote.block));
         check_signature(&self.committee, vote.voter, &signed, &vote.signature)?;
         if vote.voter == self.me {
             // CONS-R2: every journaled vote of this view is already counted.
@@ -157,11 +157,11 @@ impl Machine<Pbft> {
         let newest = self.protocol.high_qc.get().height;
         if decided.height > newest {
             let decided = self.verify_qc(&decided)?;
-            self.absorb_qc(&decided);
+            self.apply_qc(&decided);
         } else if decided.height < newest || view != self.protocol.view {
             let begun = self.protocol.new_view.clone().filter(|_| view < self.protocol.view);
             let begun = begun.map(|begun| Message::Pbft(PbftMessage::NewView(begun)));
-            let status = self.status();
+            let status = self.status_message();
             self.reply_to_lagging_peer(now, from, [status].into_iter().chain(begun));
         }
         Ok(())
@@ -194,7 +194,7 @@ impl Machine<Pbft> {
     }
 
     /// Commits the blocks in a fetch response, each of which has its own certificate (rule CONS-F1).
-    fn handle_decided(
+    fn handle_decided_blocks(
         &mut self,
         from: ReplicaIndex,
         blocks: Vec<CommittedBlock>,
@@ -202,20 +202,23 @@ impl Machine<Pbft> {
         if !self.fetch.record_response(from) {
             return Err(InputRejection::Unsolicited);
         }
-        let chain = self.verify_decided(blocks);
+        let chain = self.verify_decided_blocks(blocks);
         let chain = self.record_fetch_outcome(from, chain, |_, _| true)?;
         for (block, certificate) in chain {
             self.store_block(&block);
             self.recover_certificate(&certificate); // It may be above the requested height.
             self.commit(block, certificate.into_inner());
-            self.tip_moved();
+            self.on_committed_block_changed();
         }
         self.prune_unneeded_blocks();
         self.commit_decided();
         Ok(())
     }
 
-    fn verify_decided(&mut self, blocks: Vec<CommittedBlock>) -> Result<Vec<CertifiedBlock>, InputRejection> {
+    fn verify_decided_blocks(
+        &mut self,
+        blocks: Vec<CommittedBlock>,
+    ) -> Result<Vec<CertifiedBlock>, InputRejection> {
         if blocks.is_empty() {
             return Err(InputRejection::BrokenChain);
         }

@@ -15,8 +15,8 @@ use crate::{
     limits::MAX_FETCHED_BLOCKS,
     voting::{
         certificate::{
-            BlockId, ConsensusVerifyError, QuorumCertificate, Verified, check_signature, check_signers,
-            statement,
+            BlockId, ConsensusVerifyError, QuorumCertificate, Verified, bytes_to_sign, check_signature,
+            check_signers,
         },
         slot::Slot,
         vote::Vote,
@@ -135,7 +135,7 @@ impl ViewChange {
     pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, ConsensusVerifyError> {
         let Self { view, decided, prepared, sender, signature } = &self;
         let body = view_change_body(*view, decided, prepared.as_ref());
-        let signed = statement(committee, StatementKind::ViewChange, &body);
+        let signed = bytes_to_sign(committee, StatementKind::ViewChange, &body);
         check_signature(committee, *sender, &signed, signature)?;
         let views = prepared.iter().map(|prepared| prepared.certificate.view);
         if views.chain([decided.view]).any(|of| of >= *view) {
@@ -202,7 +202,7 @@ impl NewView {
         known: &BTreeMap<ReplicaIndex, Verified<ViewChange>>,
     ) -> Result<Verified<Self>, ConsensusVerifyError> {
         let body = new_view_body(self.view, &self.changes);
-        let signed = statement(committee, StatementKind::NewView, &body);
+        let signed = bytes_to_sign(committee, StatementKind::NewView, &body);
         check_signature(committee, primary, &signed, &self.signature)?;
         check_signers(committee, self.changes.iter().map(|change| change.sender))?;
         for change in &self.changes {

@@ -17,11 +17,11 @@ impl Machine<Pbft> {
         match record {
             PbftRecord::Prepare(vote) => self.recover_vote(StatementKind::Prepare, vote),
             PbftRecord::Commit { vote, prepared } => {
-                self.recover_prepared(prepared);
+                self.recover_prepared_block(prepared);
                 self.recover_vote(StatementKind::Commit, vote)
             }
             PbftRecord::Prepared(prepared) => {
-                self.recover_prepared(prepared);
+                self.recover_prepared_block(prepared);
                 Ok(())
             }
             PbftRecord::ViewChange(change) => {
@@ -48,7 +48,7 @@ impl Machine<Pbft> {
         }
     }
 
-    fn recover_prepared(&mut self, prepared: PreparedBlock) {
+    fn recover_prepared_block(&mut self, prepared: PreparedBlock) {
         let known = self.protocol.prepared.as_ref();
         let is_later = known.is_none_or(|known| known.certificate.view < prepared.certificate.view);
         if is_later && prepared.header.height > self.tree.committed_height() {

@@ -158,7 +158,7 @@ impl Machine<Pbft> {
         let decided =
             undecided.into_iter().find_map(|height| self.protocol.commits.certificate(self.slot(height)));
         let Some(qc) = decided else { return false };
-        self.absorb_qc(&qc);
+        self.apply_qc(&qc);
         true
     }
 
@@ -175,7 +175,7 @@ impl Machine<Pbft> {
             self.commit(block, qc.into_inner());
         }
         if self.tree.committed_height() > before {
-            self.tip_moved();
+            self.on_committed_block_changed();
             self.prune_unneeded_blocks();
         }
         let high_qc = self.protocol.high_qc.clone();
@@ -211,7 +211,7 @@ impl Machine<Pbft> {
     /// Rebroadcasts this replica's status, its messages for the lowest uncommitted height, and its pending
     /// view change (rule PBFT-I2).
     pub(super) fn resend_messages(&mut self) {
-        let mut messages = vec![self.status()];
+        let mut messages = vec![self.status_message()];
         let lowest = self.protocol.proposals.first_key_value().map(|(_, block)| self.own_messages_for(block));
         messages.extend(lowest.into_iter().flatten().map(Message::Pbft));
         messages.extend(self.own_view_change());

@@ -38,7 +38,7 @@ impl Machine<Pbft> {
             let suspicion = Suspicion { view, signature: self.signer.sign_suspicion(view) };
             self.protocol.suspicions.newest.insert(self.me, (suspicion, now));
             self.outputs.push_back(Output::Broadcast(Message::Pbft(PbftMessage::Suspicion(suspicion))));
-            self.count_suspicions(now, view);
+            self.change_view_if_quorum_suspects(now, view);
         }
     }
 
@@ -55,7 +55,7 @@ impl Machine<Pbft> {
         if view <= self.protocol.target_view() {
             // The sender missed the suspicion certificate or the new-view message.
             let answer = self.own_view_change();
-            self.reply_to_lagging_peer(now, from, [self.status()].into_iter().chain(answer));
+            self.reply_to_lagging_peer(now, from, [self.status_message()].into_iter().chain(answer));
             return Ok(());
         }
         let newest = &mut self.protocol.suspicions.newest;
@@ -72,7 +72,7 @@ impl Machine<Pbft> {
         if others >= self.committee.size().one_honest() && is_due {
             self.broadcast_suspicion(now, view);
         }
-        self.count_suspicions(now, view);
+        self.change_view_if_quorum_suspects(now, view);
         Ok(())
     }
 
@@ -90,7 +90,7 @@ impl Machine<Pbft> {
         Ok(())
     }
 
-    fn count_suspicions(&mut self, now: Millis, view: View) {
+    fn change_view_if_quorum_suspects(&mut self, now: Millis, view: View) {
         let signatures = self.protocol.suspicions.signatures_for(view, now);
         if signatures.len() >= self.committee.size().quorum() && self.may_request_view(view) {
             self.apply_suspicion_certificate(SuspicionCertificate { view, signatures });

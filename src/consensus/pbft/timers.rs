@@ -103,7 +103,7 @@ impl ProgressTimers {
     pub(super) fn start(&mut self, now: Millis, view: View) {
         let duration = self.view_timeout(view);
         self.view_deadline.get_or_insert(now.plus(duration));
-        self.next_check.get_or_insert(now.plus(check_interval(duration)));
+        self.next_check.get_or_insert(now.plus(progress_check_interval(duration)));
     }
 
     pub(super) fn stop(&mut self) {
@@ -153,7 +153,7 @@ impl ProgressTimers {
     }
 }
 
-fn check_interval(duration: Millis) -> Millis {
+fn progress_check_interval(duration: Millis) -> Millis {
     Millis::new((duration.as_millis() / CHECKS_PER_VIEW_TIMEOUT).max(1))
 }
 

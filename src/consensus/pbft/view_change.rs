@@ -62,7 +62,7 @@ impl Machine<Pbft> {
         let commits = self.protocol.started_above.map(|start| height.number().saturating_sub(start.number()));
         let share = self.block_size_limit.fair_share(self.committee.size().replicas(), commits);
         let Pbft { fairness, timers, .. } = &mut self.protocol;
-        let due_since = fairness.check(self.me, &self.pending, height, share, now);
+        let due_since = fairness.check_backlogs(self.me, &self.pending, height, share, now);
         // Forward one submitter at a time, and the same commands at most once per timeout. An honest primary
         // may just be busy.
         let timer_ago = now.as_millis().checked_sub(timers.base_timeout().as_millis()).map(Millis::new);
@@ -175,7 +175,7 @@ impl Machine<Pbft> {
             );
         }
         self.detect_lost_journal_in_qc(StatementKind::Commit, decided);
-        self.absorb_qc(&Verified::new_unchecked(decided.clone()));
+        self.apply_qc(&Verified::new_unchecked(decided.clone()));
         self.request_prepared_block(from, change.get());
         self.protocol.view_changes.insert(change.get().sender, change);
         Ok(())
@@ -248,7 +248,7 @@ impl Machine<Pbft> {
     /// Enters the view of a verified new-view message (rule PBFT-V5).
     fn enter_view(&mut self, new_view: NewView) {
         if let Some(decided) = self.switch_view(new_view) {
-            self.absorb_qc(&decided);
+            self.apply_qc(&decided);
             self.prune_unneeded_blocks();
         }
     }

@@ -113,7 +113,7 @@ impl BlockFetcher {
         let wanted = self.wanted.as_ref()?;
         match wanted.awaited {
             Some(awaited) if awaited.deadline > now => return None,
-            Some(PendingBlockRequest { peer, answered: false, .. }) => self.record_miss(peer),
+            Some(PendingBlockRequest { peer, answered: false, .. }) => self.record_failed_request(peer),
             Some(_) | None => {}
         }
         let wanted = self.wanted.as_mut()?;
@@ -153,7 +153,7 @@ impl BlockFetcher {
     }
 
     /// Records that a peer did not respond in time, or that its response was useless.
-    pub(crate) fn record_miss(&mut self, peer: ReplicaIndex) {
+    pub(crate) fn record_failed_request(&mut self, peer: ReplicaIndex) {
         let misses = self.misses.entry(peer).or_default();
         misses.in_a_row = MAX_CONSECUTIVE_MISSES.min(misses.in_a_row + 1);
         // The first miss has no penalty, because an honest peer rate-limits its responses and ignores
@@ -203,14 +203,14 @@ impl BlockFetcher {
         } else if wanted.awaited.is_some_and(|awaited| awaited.peer == from) {
             // Only penalize the latest request. Another peer may have overtaken a late response, and its
             // sender was already charged a miss.
-            self.record_miss(from);
+            self.record_failed_request(from);
         }
     }
 
     /// Records a response that is not a certified extension of the local chain. The blocks received so far
     /// may be on the wrong fork, so the next request starts from the newest committed block again.
     pub(crate) fn record_invalid_chain(&mut self, from: ReplicaIndex) {
-        self.record_miss(from);
+        self.record_failed_request(from);
         if let Some(wanted) = self.wanted.as_mut() {
             wanted.reached = None;
         }

@@ -261,7 +261,7 @@ mod tests {
         })
     }
 
-    fn transfer() -> StateTransfer {
+    fn started_transfer() -> StateTransfer {
         let mut transfer = StateTransfer::new(ME, CommitteeSize::new(4).expect("a committee"));
         transfer.start_if_idle(checkpoint(8), false);
         transfer
@@ -287,7 +287,7 @@ mod tests {
 
     #[test]
     fn chunks_are_fetched_round_robin_and_form_the_certified_snapshot() {
-        let mut transfer = transfer();
+        let mut transfer = started_transfer();
         let mut asked = Vec::new();
         while transfer.progress().is_some_and(|progress| progress.here < progress.chunks) {
             let (peer, request) = transfer.next_request(Millis::ZERO).expect("a chunk is missing");
@@ -306,7 +306,7 @@ mod tests {
 
     #[test]
     fn peers_that_send_invalid_chunks_or_time_out_are_asked_last_and_the_transfer_completes() {
-        let mut transfer = transfer();
+        let mut transfer = started_transfer();
         let mut now = Millis::ZERO;
         let (mut asked, mut honest_answers) = (Vec::new(), 0);
         while transfer.take_completed_snapshot().is_none() {
@@ -339,7 +339,7 @@ mod tests {
 
     #[test]
     fn unsolicited_chunks_and_chunks_of_another_snapshot_are_ignored() {
-        let mut transfer = transfer();
+        let mut transfer = started_transfer();
         let (peer, request) = transfer.next_request(Millis::ZERO).expect("a chunk is missing");
         let stranger = ReplicaIndex::new(3);
         assert_ne!(peer, stranger);
@@ -370,8 +370,8 @@ mod tests {
     }
 
     #[test]
-    fn the_target_only_changes_after_f_plus_one_peers_offer_a_newer_checkpoint() {
-        let mut transfer = transfer();
+    fn a_transfer_switches_checkpoints_only_after_f_plus_one_peers_offer_a_newer_one() {
+        let mut transfer = started_transfer();
         let target = |transfer: &StateTransfer| transfer.progress().expect("a target").height.number();
         transfer.record_pruned(ReplicaIndex::new(1), &checkpoint(4));
         transfer.record_pruned(ReplicaIndex::new(1), &checkpoint(12));
@@ -388,8 +388,8 @@ mod tests {
     }
 
     #[test]
-    fn an_offer_carries_over_to_the_next_target_until_its_peer_delivers_a_chunk() {
-        let mut transfer = transfer();
+    fn a_checkpoint_offer_stays_valid_after_a_switch_until_its_peer_delivers_a_chunk() {
+        let mut transfer = started_transfer();
         let target = |transfer: &StateTransfer| transfer.progress().expect("a target").height.number();
         transfer.record_pruned(ReplicaIndex::new(1), &checkpoint(24));
         transfer.record_pruned(ReplicaIndex::new(2), &checkpoint(12));

@@ -79,11 +79,11 @@ pub(crate) const fn vote_kind(protocol: Protocol) -> StatementKind {
 
 #[cfg(any(test, feature = "testing"))]
 pub(crate) fn vote_statement(committee: &Committee, view: View, height: Height, block: BlockId) -> Vec<u8> {
-    statement(committee, vote_kind(committee.protocol()), &(view, height, block))
+    bytes_to_sign(committee, vote_kind(committee.protocol()), &(view, height, block))
 }
 
 pub(crate) fn timeout_statement(committee: &Committee, view: View, high_qc_view: View) -> Vec<u8> {
-    statement(committee, StatementKind::Timeout, &(view, high_qc_view))
+    bytes_to_sign(committee, StatementKind::Timeout, &(view, high_qc_view))
 }
 
 pub(crate) fn proposal_statement(
@@ -92,10 +92,14 @@ pub(crate) fn proposal_statement(
     block: BlockId,
     certificates: Digest,
 ) -> Vec<u8> {
-    statement(committee, StatementKind::Proposal, &(view, block, certificates))
+    bytes_to_sign(committee, StatementKind::Proposal, &(view, block, certificates))
 }
 
-pub(crate) fn statement<T: BorshSerialize>(committee: &Committee, kind: StatementKind, body: &T) -> Vec<u8> {
+pub(crate) fn bytes_to_sign<T: BorshSerialize>(
+    committee: &Committee,
+    kind: StatementKind,
+    body: &T,
+) -> Vec<u8> {
     let body = borsh::to_vec(body).expect("writing to memory does not fail");
     statement_bytes(kind, &committee.consensus_domain(), &body)
 }
@@ -153,7 +157,7 @@ impl QuorumCertificate {
         kind: StatementKind,
     ) -> Result<(), ConsensusVerifyError> {
         check_signers(committee, self.signatures.iter().map(|(signer, _)| *signer))?;
-        let statement = statement(committee, kind, &(self.view, self.height, self.block));
+        let statement = bytes_to_sign(committee, kind, &(self.view, self.height, self.block));
         self.signatures
             .iter()
             .try_for_each(|(signer, signature)| check_signature(committee, *signer, &statement, signature))

@@ -8,7 +8,7 @@ use borsh::BorshSerialize;
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    certificate::{QuorumCertificate, statement, suspicion_bytes},
+    certificate::{QuorumCertificate, bytes_to_sign, suspicion_bytes},
     slot::Slot,
     vote::Vote,
 };
@@ -63,7 +63,7 @@ impl ConsensusSigner {
             "cannot sign a {kind:?} twice for one slot, or for an earlier slot"
         );
         self.newest.insert(kind, slot);
-        self.key.sign(&statement(&self.committee, kind, body))
+        self.key.sign(&bytes_to_sign(&self.committee, kind, body))
     }
 
     /// Signs a suspicion, which is a non-binding request for `view` (rule PBFT-V7). Unlike a vote, it does

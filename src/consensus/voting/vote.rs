@@ -4,7 +4,9 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::certificate::{BlockId, ConsensusVerifyError, Verified, check_signature, statement, vote_kind};
+use super::certificate::{
+    BlockId, ConsensusVerifyError, Verified, bytes_to_sign, check_signature, vote_kind,
+};
 use quorate_types::{Committee, Height, ReplicaIndex, Signature, View};
 
 /// A vote for a block (rules HS-V1, PBFT-N3 and PBFT-N4).
@@ -29,7 +31,7 @@ impl Vote {
     /// Returns [`ConsensusVerifyError`] if the voter is not a committee member or the signature is invalid.
     pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, ConsensusVerifyError> {
         let kind = vote_kind(committee.protocol());
-        let statement = statement(committee, kind, &(self.view, self.height, self.block));
+        let statement = bytes_to_sign(committee, kind, &(self.view, self.height, self.block));
         check_signature(committee, self.voter, &statement, &self.signature)?;
         Ok(Verified::new_unchecked(self))
     }

@@ -38,7 +38,7 @@ impl VoteCollector {
     pub(crate) fn count(&mut self, vote: Verified<Vote>) -> TallyOutcome {
         let votes = self.by_slot.entry(self.slot_of(vote.get())).or_default();
         match votes.get(&vote.get().voter) {
-            Some(known) if statement_of(known.get()) == statement_of(vote.get()) => TallyOutcome::Duplicate,
+            Some(known) if voted_block(known.get()) == voted_block(vote.get()) => TallyOutcome::Duplicate,
             Some(_) => TallyOutcome::Contradiction,
             None => {
                 votes.insert(vote.get().voter, vote);
@@ -63,7 +63,7 @@ impl VoteCollector {
         let votes = self.by_slot.get(&slot).filter(|votes| votes.len() >= quorum)?;
         let mut by_statement: BTreeMap<(BlockId, Height), Vec<&Vote>> = BTreeMap::new();
         for vote in votes.values() {
-            by_statement.entry(statement_of(vote.get())).or_default().push(vote.get());
+            by_statement.entry(voted_block(vote.get())).or_default().push(vote.get());
         }
         let winners = by_statement.into_values().find(|votes| votes.len() >= quorum)?;
         let first = winners.first()?;
@@ -81,7 +81,7 @@ impl VoteCollector {
 }
 
 /// Returns the block and height that a vote is for.
-const fn statement_of(vote: &Vote) -> (BlockId, Height) {
+const fn voted_block(vote: &Vote) -> (BlockId, Height) {
     (vote.block, vote.height)
 }
 
@@ -105,13 +105,13 @@ mod tests {
         Slot::view(View::new(view))
     }
 
-    fn votes() -> VoteCollector {
+    fn new_collector() -> VoteCollector {
         VoteCollector::new(StatementKind::Vote, CommitteeSize::new(4).expect("4 is a valid committee size"))
     }
 
     #[test]
     fn a_certificate_needs_a_quorum_of_matching_votes_in_one_view() {
-        let mut votes = votes();
+        let mut votes = new_collector();
         assert_eq!(votes.count(vote(0, 7, 5)), TallyOutcome::Added);
         assert_eq!(votes.count(vote(0, 7, 5)), TallyOutcome::Duplicate);
         assert_eq!(votes.count(vote(0, 7, 6)), TallyOutcome::Contradiction);
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn votes_for_past_views_are_dropped() {
-        let mut votes = votes();
+        let mut votes = new_collector();
         for vote in [vote(0, 7, 5), vote(0, 8, 6), vote(1, 8, 6)] {
             assert_eq!(votes.count(vote), TallyOutcome::Added);
         }

@@ -1,7 +1,7 @@
 //! Tests of advice: the plan that a policy in shadow mode would have issued. All replicas derive and certify
 //! it. It is scored against the metrics, and is never applied.
 
-use super::{CycleTestCluster, FIRST_WINDOW, backlog, cycle_for_genesis, genesis};
+use super::{CycleTestCluster, FIRST_WINDOW, cycle_for_genesis, genesis, summary_with_backlog};
 use quorate_documents::{
     genesis::Genesis,
     policy::{ActionKind as PolicyChange, Policy, PolicyControls},
@@ -24,7 +24,7 @@ fn shadow_genesis(acts_as_well: bool) -> Genesis {
 
 /// Returns the outcome that a replica recorded for each shadow-mode plan after evaluating it against the
 /// metrics, together with the plan's cycle number.
-fn scores(cluster: &CycleTestCluster, index: usize) -> Vec<(u64, AdviceOutcome)> {
+fn shadow_plan_outcomes(cluster: &CycleTestCluster, index: usize) -> Vec<(u64, AdviceOutcome)> {
     let score = |change: &FoldChange| {
         let FoldChange::AdviceScored { advice, regret, .. } = change else { return None };
         Some((advice.seq.number(), *regret))
@@ -39,7 +39,7 @@ fn a_shadow_plan_stays_pending_until_it_is_scored_and_never_becomes_a_real_plan(
     let mut cluster = CycleTestCluster::from_genesis(&genesis);
     for index in 0..16 {
         let waiting = if (1..9).contains(&index) { 37 } else { 2 };
-        assert_eq!(cluster.run_window(FIRST_WINDOW + index, &backlog(waiting)), None);
+        assert_eq!(cluster.run_window(FIRST_WINDOW + index, &summary_with_backlog(waiting)), None);
         if index == 4 {
             let snapshot = cluster.cycles[1].snapshot();
             cluster.cycles[3] = cycle_for_genesis(&genesis, &cluster.committee, 3);
@@ -53,7 +53,10 @@ fn a_shadow_plan_stays_pending_until_it_is_scored_and_never_becomes_a_real_plan(
         });
         assert_eq!(certified.collect::<Vec<_>>(), [1, 8].map(CycleNumber::new), "replica {position}");
         assert!(output.certified_plans.is_empty());
-        assert_eq!(scores(&cluster, position), [(1, AdviceOutcome::Regretted), (8, AdviceOutcome::Needless)]);
+        assert_eq!(
+            shadow_plan_outcomes(&cluster, position),
+            [(1, AdviceOutcome::Regretted), (8, AdviceOutcome::Needless)]
+        );
     }
     let roots: Vec<_> = cluster.cycles.iter().map(super::Cycle::snapshot_root_digest).collect();
     assert!(roots.windows(2).all(|pair| pair[0] == pair[1]), "equal logs give equal state");
@@ -64,10 +67,10 @@ fn a_shadow_plan_is_scored_as_unknown_if_the_target_was_changed() {
     let mut cluster = CycleTestCluster::from_genesis(&shadow_genesis(true));
     for index in 0..9 {
         if let Some(plan) =
-            cluster.run_window(FIRST_WINDOW + index, &backlog(if index == 0 { 2 } else { 37 }))
+            cluster.run_window(FIRST_WINDOW + index, &summary_with_backlog(if index == 0 { 2 } else { 37 }))
         {
             cluster.commit_receipt(&plan, index, ReceiptOutcome::Applied {});
         }
     }
-    assert_eq!(scores(&cluster, 0).first(), Some(&(1, AdviceOutcome::Unknown)));
+    assert_eq!(shadow_plan_outcomes(&cluster, 0).first(), Some(&(1, AdviceOutcome::Unknown)));
 }

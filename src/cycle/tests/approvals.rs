@@ -43,7 +43,7 @@ fn high_risk_genesis() -> Genesis {
     genesis
 }
 
-fn summary(backlog: i64, complaints: i64) -> WindowSummary {
+fn backlog_and_complaints(backlog: i64, complaints: i64) -> WindowSummary {
     let level = |(from, name, value): (&str, &str, i64)| {
         let (resource, attributes) = Default::default();
         let key = SeriesKey { source: source(from), name: name.to_owned(), attributes, resource };
@@ -81,36 +81,38 @@ impl CycleTestCluster {
 #[test]
 fn a_high_risk_plan_requires_two_sources_and_two_operators() {
     let mut cluster = CycleTestCluster::from_genesis(&high_risk_genesis());
-    assert_eq!(cluster.run_window(FIRST_WINDOW, &summary(2, 2)), None);
+    assert_eq!(cluster.run_window(FIRST_WINDOW, &backlog_and_complaints(2, 2)), None);
     assert_eq!(
-        cluster.run_window(FIRST_WINDOW + 1, &summary(37, 2)),
+        cluster.run_window(FIRST_WINDOW + 1, &backlog_and_complaints(37, 2)),
         None,
         "only the engine shows the symptom"
     );
     assert_eq!(
-        cluster.run_window(FIRST_WINDOW + 2, &summary(2, 37)),
+        cluster.run_window(FIRST_WINDOW + 2, &backlog_and_complaints(2, 37)),
         None,
         "only the desk shows the symptom"
     );
-    let plan = cluster.run_window(FIRST_WINDOW + 3, &summary(37, 37)).expect("both sources show the symptom");
+    let plan = cluster
+        .run_window(FIRST_WINDOW + 3, &backlog_and_complaints(37, 37))
+        .expect("both sources show the symptom");
     let digest = Digest::of(&plan.to_bytes());
     assert_eq!(cluster.newest_head_entry(), (Mode::Waiting, digest));
     cluster.approve(0, &plan);
     assert_eq!(cluster.newest_head_entry(), (Mode::Waiting, digest));
     // The policy's one-minute cooldown passes, but it still waits for the operators.
     for index in 4..14 {
-        assert_eq!(cluster.run_window(FIRST_WINDOW + index, &summary(37, 37)), None);
+        assert_eq!(cluster.run_window(FIRST_WINDOW + index, &backlog_and_complaints(37, 37)), None);
     }
     cluster.approve(1, &plan);
     assert_eq!(cluster.newest_head_entry(), (Mode::Act, digest));
 }
 
 #[test]
-fn an_unapproved_plan_lapses_and_is_replaced() {
+fn an_unapproved_plan_expires_and_is_replaced() {
     let mut cluster = CycleTestCluster::from_genesis(&high_risk_genesis());
-    cluster.run_window(FIRST_WINDOW, &summary(2, 2));
+    cluster.run_window(FIRST_WINDOW, &backlog_and_complaints(2, 2));
     let planned: Vec<u64> = (1..70)
-        .filter(|index| cluster.run_window(FIRST_WINDOW + index, &summary(37, 37)).is_some())
+        .filter(|index| cluster.run_window(FIRST_WINDOW + index, &backlog_and_complaints(37, 37)).is_some())
         .collect();
     // Five minutes are thirty windows, and an unapproved plan does not count as a failure.
     assert_eq!(planned, [1, 32, 63]);

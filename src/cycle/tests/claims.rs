@@ -1,7 +1,7 @@
 //! Tests of an agent whose receipt the metrics contradict. All replicas detect this and stop planning for the
 //! target.
 
-use super::{CycleTestCluster, FIRST_WINDOW, backlog, genesis};
+use super::{CycleTestCluster, FIRST_WINDOW, genesis, summary_with_backlog};
 use quorate_documents::{
     finding::Symptom, observation::WindowSummary, policy::IfWorse, receipt::ReceiptOutcome,
 };
@@ -10,9 +10,9 @@ use quorate_types::Quantity;
 
 /// Returns a summary with the given backlog and a series that shows 3 slots in the pool, regardless of what
 /// the agent reports.
-fn summary(waiting: i64) -> WindowSummary {
-    let mut summary = backlog(waiting);
-    let slots = backlog(3).series.into_iter().map(|(mut key, level)| {
+fn summary_with_three_slots(waiting: i64) -> WindowSummary {
+    let mut summary = summary_with_backlog(waiting);
+    let slots = summary_with_backlog(3).series.into_iter().map(|(mut key, level)| {
         "slots".clone_into(&mut key.name);
         (key, level)
     });
@@ -33,7 +33,7 @@ fn planning_stops_for_a_pool_whose_agent_falsely_claims_to_have_applied_a_plan()
         let mut planned = 0;
         for index in 0..40 {
             let waiting = 20 * i64::try_from(index).expect("small");
-            if let Some(plan) = cluster.run_window(FIRST_WINDOW + index, &summary(waiting)) {
+            if let Some(plan) = cluster.run_window(FIRST_WINDOW + index, &summary_with_three_slots(waiting)) {
                 planned += 1;
                 cluster.commit_receipt(&plan, planned, ReceiptOutcome::Applied {});
             }

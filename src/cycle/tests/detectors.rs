@@ -1,7 +1,7 @@
 //! Tests of a detector as a policy's condition on four replicas: its state is replicated, and its findings
 //! become plans.
 
-use super::{CycleTestCluster, FIRST_WINDOW, backlog, genesis};
+use super::{CycleTestCluster, FIRST_WINDOW, genesis, summary_with_backlog};
 use quorate_documents::{
     plan::{DesiredState, PlanReason},
     policy::{Condition, DetectorSpec},
@@ -10,7 +10,7 @@ use quorate_types::{Millis, Quantity};
 
 /// The backlog grows by one per window and reaches 100 after a hundred windows.
 #[test]
-fn all_replicas_plan_for_an_approaching_limit_including_one_that_joined_late() {
+fn all_replicas_including_a_late_joiner_derive_a_plan_when_a_metric_nears_its_limit() {
     let mut genesis = genesis();
     genesis.policies[0].condition = Condition::Detection {
         detection: Box::new(DetectorSpec::Limit {
@@ -23,7 +23,7 @@ fn all_replicas_plan_for_an_approaching_limit_including_one_that_joined_late() {
     for index in 0..60 {
         cluster.report(FIRST_WINDOW + index, |position| {
             // One of the four replicas reports a value far past the limit.
-            backlog(if position == 3 { 1000 } else { i64::try_from(index).expect("small") })
+            summary_with_backlog(if position == 3 { 1000 } else { i64::try_from(index).expect("small") })
         });
     }
     let snapshot = cluster.cycles[1].snapshot();
@@ -35,7 +35,7 @@ fn all_replicas_plan_for_an_approaching_limit_including_one_that_joined_late() {
         output.endorsements.clear();
     }
     let first = (60..100).find_map(|index| {
-        let value = backlog(i64::try_from(index).expect("small"));
+        let value = summary_with_backlog(i64::try_from(index).expect("small"));
         cluster.run_window(FIRST_WINDOW + index, &value).map(|plan| (index, plan))
     });
     let (index, plan) = first.expect("the backlog approaches the limit");

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{CycleTestCluster, FIRST_WINDOW, backlog, genesis};
+use super::{CycleTestCluster, FIRST_WINDOW, genesis, summary_with_backlog};
 use crate::{Cycle, CycleConfig, EndingError, EpochEndProof};
 use quorate_consensus::{Checkpoint, CheckpointRecord, StableCheckpoint, StateSnapshot};
 use quorate_documents::{
@@ -31,7 +31,7 @@ fn successor_root(days: u64) -> Root {
 fn end_epoch(next: &Root, signers: &[SecretKey]) -> (CycleTestCluster, CheckpointRecord) {
     let committee = first_root().committee().clone();
     let mut cluster = CycleTestCluster::in_epoch(&genesis(), committee);
-    cluster.report(FIRST_WINDOW, |_| backlog(2));
+    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
     let envelope = signed_envelope(ROOT_TYPE, next.to_bytes(), &[owner_keys(), replica_keys()].concat());
     cluster.outputs[0].submitted.push(ControlCommand::Root { envelope }.encode());
     cluster.commit_submitted_commands();
@@ -121,7 +121,7 @@ fn a_root_that_did_not_take_effect_is_rejected_even_if_all_owners_signed_it() {
 #[test]
 fn a_checkpoint_within_an_epoch_does_not_end_it() {
     let mut cluster = CycleTestCluster::in_epoch(&genesis(), first_root().committee().clone());
-    cluster.report(FIRST_WINDOW, |_| backlog(2));
+    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
     assert_eq!(EpochEndProof::from_checkpoint_record(&checkpoint_record(&cluster, &replica_keys())), None);
 }
 
@@ -130,7 +130,7 @@ fn after_quorum_loss_a_recovery_root_continues_from_the_newest_surviving_state()
     // Also cover the case where the end was committed but no quorum remains to certify it.
     let (ended, _) = end_epoch(&successor_root(0), &replica_keys());
     let mut going_on = CycleTestCluster::in_epoch(&genesis(), first_root().committee().clone());
-    going_on.report(FIRST_WINDOW, |_| backlog(2));
+    going_on.report(FIRST_WINDOW, |_| summary_with_backlog(2));
     for cluster in [&ended, &going_on] {
         let left = &cluster.cycles[0];
         let state = left.snapshot_in_chunks().expect("it is small").id();

@@ -1,6 +1,6 @@
 //! Tests with many targets, each with a separate policy, that all need a plan in the same window.
 
-use super::{CycleTestCluster, FIRST_WINDOW, WINDOW, backlog, genesis};
+use super::{CycleTestCluster, FIRST_WINDOW, WINDOW, genesis, summary_with_backlog};
 use quorate_documents::{
     genesis::Genesis,
     head::Head,
@@ -34,9 +34,9 @@ fn heads_before_and_after_plans(genesis: &Genesis) -> (Vec<Head>, Vec<Head>) {
         cluster.deliver_endorsements(&[0, 1, 2]);
         cluster.outputs[0].certified_heads.drain(..).map(|head| head.document().clone()).collect()
     };
-    cluster.report(FIRST_WINDOW, |_| backlog(2));
+    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
     heads(&mut cluster);
-    cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
+    cluster.report(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
     let before = heads(&mut cluster);
     cluster.cycles[0].tick(WindowIndex::new(FIRST_WINDOW + 1).close(WINDOW).plus(Millis::from_secs(9)));
     cluster.collect_outputs(0);

@@ -27,7 +27,7 @@ const EXAMPLE: &str = include_str!("../../../examples/policies/fleet.toml");
 
 /// Returns the TOML that declares these Airflow DAGs as targets. A DAG whose name ends in `?` is put in
 /// shadow mode.
-fn dags(names: &str) -> String {
+fn dag_targets_toml(names: &str) -> String {
     let row = |name: &str| match name.strip_suffix('?') {
         Some(name) => format!("{{ dag_id = '{name}', mode = 'shadow' }},"),
         None => format!("{{ dag_id = '{name}' }},"),
@@ -39,7 +39,7 @@ fn dags(names: &str) -> String {
 }
 
 fn genesis(policies: &str, names: &str) -> Genesis {
-    let file = PolicyFile::parse("fleet.toml", &(dags(names) + policies)).expect("it is valid");
+    let file = PolicyFile::parse("fleet.toml", &(dag_targets_toml(names) + policies)).expect("it is valid");
     let agents = file.targets().map(|target| (target.clone(), agent_key().public())).collect();
     let completion = GenesisDefaults { agents, owner: Some("owner-0".to_owned()), rules: Rules::NEWEST };
     file.genesis(&completion).expect("it is complete")
@@ -115,7 +115,7 @@ impl DagFleetFixture {
     }
 
     fn run_idle_windows(&mut self, windows: u64) {
-        (0..windows).for_each(|_| assert_eq!(self.run_window_with_failures(&[]), NONE));
+        (0..windows).for_each(|_| assert_eq!(self.run_window_with_failures(&[]), NO_PLANS));
     }
 
     fn commit_receipt(&mut self, plan: &Plan, outcome: ReceiptOutcome) {
@@ -188,24 +188,28 @@ impl DagFleetFixture {
     }
 }
 
-const NONE: [&str; 0] = [];
+const NO_PLANS: [&str; 0] = [];
 
 #[test]
 fn the_example_pauses_the_dag_that_fails_three_times_in_half_an_hour_and_leaves_it_paused() {
     let mut fleet =
         DagFleetFixture::from_genesis(&genesis(&format!("{EXAMPLE}[cycle]\nwindow = '2m'"), "often rarely"));
     for _ in 0..2 {
-        assert_eq!(fleet.run_window_with_failures(&[("often", 1), ("rarely", 1)]), NONE);
+        assert_eq!(fleet.run_window_with_failures(&[("often", 1), ("rarely", 1)]), NO_PLANS);
         fleet.run_idle_windows(5);
     }
     assert_eq!(fleet.run_window_with_failures(&[("often", 1)]), ["airflow/dag/often paused"]);
     assert_eq!(
         fleet.run_window_with_failures(&[("often", 5)]),
-        NONE,
+        NO_PLANS,
         "tasks that were already running still fail"
     );
     fleet.run_idle_windows(1);
-    assert_eq!(fleet.run_window_with_failures(&[("rarely", 1)]), NONE, "its first failure is 30 minutes old");
+    assert_eq!(
+        fleet.run_window_with_failures(&[("rarely", 1)]),
+        NO_PLANS,
+        "its first failure is 30 minutes old"
+    );
     fleet.run_idle_windows(20);
     let effect = |change: &FoldChange| {
         if let FoldChange::EffectSettled { effect, .. } = change { Some(*effect) } else { None }
@@ -220,7 +224,7 @@ fn the_example_pauses_the_dag_that_fails_three_times_in_half_an_hour_and_leaves_
 fn failure_counts_survive_target_changes_and_a_restart_and_a_shadow_target_gets_a_shadow_plan() {
     let created = genesis(EXAMPLE, "gone stays");
     let mut fleet = DagFleetFixture::from_genesis(&created);
-    assert_eq!(fleet.run_window_with_failures(&[("gone", 1), ("stays", 2)]), NONE);
+    assert_eq!(fleet.run_window_with_failures(&[("gone", 1), ("stays", 2)]), NO_PLANS);
     fleet.sign_policy_change(&[0, 1], &genesis(EXAMPLE, "added? also stays"));
     for index in 0..4 {
         let mut restarted = cycle_for_genesis(&created, &fleet.cluster.committee, index);
@@ -238,7 +242,7 @@ fn failure_counts_survive_target_changes_and_a_restart_and_a_shadow_target_gets_
     fleet.sign_policy_change(&[0], &acting);
     assert_eq!(
         fleet.run_window_with_failures(&[]),
-        NONE,
+        NO_PLANS,
         "its owner alone cannot take it out of shadow mode"
     );
     fleet.sign_policy_change(&[1], &acting);
@@ -261,7 +265,7 @@ fn an_operators_signature_for_a_template_does_not_cover_targets_added_later() {
 }
 
 #[test]
-fn replicas_refuse_a_target_that_a_template_does_not_fit() {
+fn replicas_refuse_a_target_that_is_incompatible_with_a_policy_template() {
     let mut fleet = DagFleetFixture::from_genesis(&genesis(EXAMPLE, "a"));
     let mut wanted = genesis(EXAMPLE, "a b");
     wanted.targets[1].kind = quorate_documents::policy::TargetKind::Notice;
@@ -292,5 +296,5 @@ fn when_all_dags_fail_only_the_fraction_that_the_template_allows_is_paused() {
     let mut fleet = DagFleetFixture::from_genesis(&genesis(&half, "a1 a2 a3 a4 b c d e"));
     let all = ["a1", "a2", "a3", "a4", "b"].map(|dag| (dag, 3));
     assert_eq!(fleet.run_window_with_failures(&all), ["airflow/dag/a1 paused", "airflow/dag/a2 paused"]);
-    assert_eq!(fleet.run_window_with_failures(&all), NONE);
+    assert_eq!(fleet.run_window_with_failures(&all), NO_PLANS);
 }

@@ -1,8 +1,8 @@
 //! Tests of policy changes while a symptom is active.
 
-use super::{CycleTestCluster, FIRST_WINDOW, backlog, cycle_for_genesis, genesis};
+use super::{CycleTestCluster, FIRST_WINDOW, cycle_for_genesis, genesis, summary_with_backlog};
 use quorate_documents::{
-    fixtures::{finding_policy, operator_keys},
+    fixtures::{operator_keys, policy_without_action},
     genesis::{Genesis, policies_digest},
     plan::DesiredState,
     policy::{ActionKind as Doing, Condition, Policy},
@@ -53,18 +53,20 @@ impl CycleTestCluster {
 #[test]
 fn a_symptom_persists_when_its_policy_is_reordered_and_restarts_when_it_is_edited() {
     let mut cluster = CycleTestCluster::from_genesis(&two_window_hold_genesis());
-    assert_eq!(cluster.run_window(FIRST_WINDOW, &backlog(2)), None);
-    assert_eq!(cluster.run_window(FIRST_WINDOW + 1, &backlog(37)), None);
+    assert_eq!(cluster.run_window(FIRST_WINDOW, &summary_with_backlog(2)), None);
+    assert_eq!(cluster.run_window(FIRST_WINDOW + 1, &summary_with_backlog(37)), None);
     let kept = two_window_hold_genesis().policies[0].clone();
-    cluster.change_policies(1, &[finding_policy("waiting"), kept.clone()]);
+    cluster.change_policies(1, &[policy_without_action("waiting"), kept.clone()]);
     // A replica restored from a snapshot uses the current policies, even though it was created with different
     // ones.
     let mut joined = cycle_for_genesis(&two_window_hold_genesis(), &cluster.committee, 0);
     joined.install(&cluster.cycles[1].snapshot()).expect("it is this cluster's");
     assert_eq!(joined.snapshot_root_digest(), cluster.cycles[1].snapshot_root_digest());
     cluster.cycles[0] = joined;
-    assert_eq!(cluster.run_window(FIRST_WINDOW + 2, &backlog(37)), None);
-    let plan = cluster.run_window(FIRST_WINDOW + 3, &backlog(37)).expect("it has lasted for two windows");
+    assert_eq!(cluster.run_window(FIRST_WINDOW + 2, &summary_with_backlog(37)), None);
+    let plan = cluster
+        .run_window(FIRST_WINDOW + 3, &summary_with_backlog(37))
+        .expect("it has lasted for two windows");
     assert_eq!((plan.policy, plan.desired), (Digest::of_value(&kept), DesiredState::Slots { slots: 6 }));
 
     let mut changed = kept;
@@ -73,7 +75,7 @@ fn a_symptom_persists_when_its_policy_is_reordered_and_restarts_when_it_is_edite
     changed.action.as_mut().expect("it acts").change = Doing::AddSlots(1);
     cluster.change_policies(2, std::slice::from_ref(&changed));
     let later: Vec<_> = (FIRST_WINDOW + 4..FIRST_WINDOW + 14)
-        .filter_map(|index| Some((index, cluster.run_window(index, &backlog(37))?)))
+        .filter_map(|index| Some((index, cluster.run_window(index, &summary_with_backlog(37))?)))
         .collect();
     let (index, plan) = later.first().expect("the cooldown is over within ten windows");
     assert_eq!(plan.policy, Digest::of_value(&changed));
@@ -83,14 +85,14 @@ fn a_symptom_persists_when_its_policy_is_reordered_and_restarts_when_it_is_edite
 #[test]
 fn a_certified_plan_is_not_logged_if_its_policy_was_removed() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| backlog(2));
-    cluster.report(FIRST_WINDOW + 1, |_| backlog(37));
+    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
+    cluster.report(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
     cluster.deliver_endorsements(&[0, 1, 2, 3]);
     assert!(cluster.outputs.iter().all(|output| output.certified_plans.len() == 1));
     // Hold back the submitted certificates so that the policy change is committed first.
     let certificates: Vec<_> =
         cluster.outputs.iter_mut().map(|output| std::mem::take(&mut output.submitted)).collect();
-    cluster.change_policies(1, &[finding_policy("waiting")]);
+    cluster.change_policies(1, &[policy_without_action("waiting")]);
     for (output, submitted) in cluster.outputs.iter_mut().zip(certificates) {
         output.submitted.extend(submitted);
     }

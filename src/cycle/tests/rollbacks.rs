@@ -1,14 +1,14 @@
 //! Tests that all replicas roll back a plan that made things worse, and that its policy backs off for longer
 //! each time.
 
-use super::{CycleTestCluster, FIRST_WINDOW, backlog, genesis};
+use super::{CycleTestCluster, FIRST_WINDOW, genesis, summary_with_backlog};
 use quorate_documents::{
     plan::{DesiredState, Plan, PlanReason},
     receipt::{ReceiptOutcome, Refusal},
 };
 use quorate_knowledge::log::change::{FoldChange, PlanEffect};
 
-fn slots(plan: &Plan) -> u32 {
+fn desired_slots(plan: &Plan) -> u32 {
     let DesiredState::Slots { slots } = plan.desired else { panic!("{plan:?} is not for a pool") };
     slots
 }
@@ -20,13 +20,14 @@ fn a_harmful_plan_is_rolled_back_and_its_policys_cooldown_doubles() {
     let mut tried = Vec::new();
     for (index, counter) in (0..40).zip(1..) {
         // The backlog grows regardless of any plan.
-        let Some(plan) =
-            cluster.run_window(FIRST_WINDOW + index, &backlog(20 * i64::try_from(index).expect("small")))
-        else {
+        let Some(plan) = cluster.run_window(
+            FIRST_WINDOW + index,
+            &summary_with_backlog(20 * i64::try_from(index).expect("small")),
+        ) else {
             continue;
         };
         cluster.commit_receipt(&plan, counter, ReceiptOutcome::Applied {});
-        tried.push((index, slots(&plan), plan.reason));
+        tried.push((index, desired_slots(&plan), plan.reason));
     }
     let (more, back) = (PlanReason::Threshold, PlanReason::Rollback);
     let plans: Vec<(u32, PlanReason)> = tried.iter().map(|(_, slots, reason)| (*slots, *reason)).collect();
@@ -51,9 +52,10 @@ fn count_rollback_attempts(answers: &[&[ReceiptOutcome]]) -> usize {
     let (mut cluster, mut counters, mut reasons) =
         (CycleTestCluster::from_genesis(&genesis), 1.., Vec::new());
     for index in 0..60 {
-        let Some(plan) =
-            cluster.run_window(FIRST_WINDOW + index, &backlog(20 * i64::try_from(index).expect("small")))
-        else {
+        let Some(plan) = cluster.run_window(
+            FIRST_WINDOW + index,
+            &summary_with_backlog(20 * i64::try_from(index).expect("small")),
+        ) else {
             continue;
         };
         let output: &[ReceiptOutcome] = match reasons.len().checked_sub(1) {
@@ -88,14 +90,16 @@ fn a_failed_rollback_is_retried_a_limited_number_of_times_and_not_after_a_manual
 fn a_replica_restored_from_a_snapshot_derives_the_same_rollback_as_its_peers() {
     let mut cluster = CycleTestCluster::new();
     for index in 0..8 {
-        let plan =
-            cluster.run_window(FIRST_WINDOW + index, &backlog(20 + i64::try_from(index).expect("small")));
+        let plan = cluster.run_window(
+            FIRST_WINDOW + index,
+            &summary_with_backlog(20 + i64::try_from(index).expect("small")),
+        );
         if let Some(plan) = plan {
             cluster.commit_receipt(&plan, 1, ReceiptOutcome::Applied {});
         }
     }
     let snapshot = cluster.cycles[1].snapshot();
     cluster.cycles[3] = super::restored_from_snapshot(&cluster, 3, &snapshot);
-    let back = cluster.run_window(FIRST_WINDOW + 8, &backlog(90)).expect("it made things worse");
-    assert_eq!((slots(&back), back.reason), (3, PlanReason::Rollback));
+    let back = cluster.run_window(FIRST_WINDOW + 8, &summary_with_backlog(90)).expect("it made things worse");
+    assert_eq!((desired_slots(&back), back.reason), (3, PlanReason::Rollback));
 }

@@ -69,7 +69,7 @@ impl PostgresDirectory {
         let data_dir = data_dir.canonicalize().map_err(io_error("resolve", data_dir))?;
         for directory in data_dir.ancestors() {
             let metadata = directory.metadata().map_err(io_error("read the metadata of", directory))?;
-            if !user.may_enter(&metadata) {
+            if !user.has_search_permission(&metadata) {
                 return Err(PostgresError::Unreachable { folder: directory.to_owned(), uid: user.uid() });
             }
         }

@@ -51,7 +51,7 @@ impl ServerUser {
         command
     }
 
-    pub(super) fn may_enter(self, directory: &fs::Metadata) -> bool {
+    pub(super) fn has_search_permission(self, directory: &fs::Metadata) -> bool {
         match self {
             Self::Same { .. } => true,
             Self::Other { uid, .. } if directory.uid() == uid => directory.mode() & 0o100 != 0,
@@ -77,7 +77,7 @@ mod tests {
     use super::passwd_ids;
 
     #[test]
-    fn users_are_found_by_their_whole_name() {
+    fn a_passwd_lookup_matches_only_the_exact_user_name() {
         let users =
             "root:x:0:0:root:/root:/bin/bash\nbroken\npostgresql:x:7:8::/:\npostgres:x:101:104:,,,:/v:/b\n";
         assert_eq!(passwd_ids(users, "postgres"), Some((101, 104)));

@@ -112,7 +112,11 @@ impl Genesis {
             for target in targets.iter().map(|index| &genesis.targets[*index]) {
                 let instance = policy.instance(target, &templates);
                 bytes = bytes.saturating_add(borsh::object_length(&instance).unwrap_or(usize::MAX));
-                at_most("bytes in the per-target instances of `for_each` policies", bytes, MAX_INSTANCES_BYTES)?;
+                at_most(
+                    "bytes in the per-target instances of `for_each` policies",
+                    bytes,
+                    MAX_INSTANCES_BYTES,
+                )?;
                 match instance {
                     Ok(instance) => genesis.policies.push(instance),
                     Err(why) => faults.push((&target.id, why)),

@@ -50,13 +50,16 @@ impl Genesis {
         let fault = |instance: &Policy| {
             if let Some(missing) = instance.policy_dependencies().find(|name| self.policy(name).is_none()) {
                 let other = split_instance_name(missing).map_or(missing, |(template, _)| template);
-                return Some(format!("it depends on policy {other}, whose `for_each` does not include these targets"));
+                return Some(format!(
+                    "it depends on policy {other}, whose `for_each` does not include these targets"
+                ));
             }
             let action = instance.action.as_ref()?;
             let kind = &self.target(&action.target)?.kind;
-            let too_far =
-                action.exceeded_max_step(kind).map(|_| "its step is larger than the target's max_step (the largest change that one plan may \
-                     make)");
+            let too_far = action.exceeded_max_step(kind).map(|_| {
+                "its step is larger than the target's max_step (the largest change that one plan may \
+                     make)"
+            });
             check_action(action, kind).err().or(too_far).map(str::to_owned)
         };
         let instances = self.policies[template.places.clone()].iter().zip(&template.targets);
@@ -129,10 +132,8 @@ pub fn check_over_period(policy: &Policy) -> Result<(), &'static str> {
     if policy.evaluates_plan_effects()
         && policy.action.as_ref().is_some_and(|action| action.verify_within < over)
     {
-        return Err(
-            "`verify_within` must be at least `over`; otherwise events from before a plan would be \
-                 counted when that plan's effect is evaluated",
-        );
+        return Err("`verify_within` must be at least `over`; otherwise events from before a plan would be \
+                 counted when that plan's effect is evaluated");
     }
     Ok(())
 }
@@ -175,8 +176,10 @@ fn check_policy(genesis: &Genesis, policies: &[Policy], index: usize) -> Result<
     check_expression(policies, index).map_err(refused)?;
     let is_check = |policy: &Policy| matches!(policy.condition, Condition::Conservation { .. });
     if !is_check(policy) && policies[..index].last().is_some_and(is_check) {
-        return Err(refused("conservation checks (which compare a queue's inflow, outflow and size) must come after all \
-             other policies"));
+        return Err(refused(
+            "conservation checks (which compare a queue's inflow, outflow and size) must come after all \
+             other policies",
+        ));
     }
     check_fallback(policy).map_err(refused)?;
     if let Some(action) = &policy.action {
@@ -251,7 +254,9 @@ pub fn referenced_policy<'a>(
 fn check_witnesses(policy: &Policy, action: &PolicyAction, policies: &[Policy]) -> Result<(), GenesisError> {
     let refused = |why| GenesisError::Policy { name: policy.name.clone(), why };
     if action.witnesses.len() > MAX_WITNESSES {
-        return Err(refused("a policy may have at most 8 witnesses (other policies that must confirm its symptom)"));
+        return Err(refused(
+            "a policy may have at most 8 witnesses (other policies that must confirm its symptom)",
+        ));
     }
     for (index, name) in action.witnesses.iter().enumerate() {
         let unknown = || GenesisError::UnknownWitness { policy: policy.name.clone(), witness: name.clone() };
@@ -433,7 +438,9 @@ pub fn check_capacity(policy: &Policy) -> Result<(), &'static str> {
         return Err("a capacity model counts arrivals, so the statistic must be `increase`");
     }
     match policy.action.as_ref().map(|action| action.change) {
-        Some(ActionKind::Scale) if !is_model => Err("the `scale` action needs a capacity model as the policy's condition"),
+        Some(ActionKind::Scale) if !is_model => {
+            Err("the `scale` action needs a capacity model as the policy's condition")
+        }
         Some(ActionKind::Scale) | None => Ok(()),
         Some(_) if is_model => Err("the only action allowed with a capacity model is `scale`"),
         Some(_) => Ok(()),
@@ -448,8 +455,10 @@ fn check_conservation(policy: &Policy, parameters: &Parameters) -> Result<(), &'
     };
     let Indicator { selector: inflow, statistic, combine } = &policy.indicator;
     if (*statistic, *combine) != (Statistic::Increase, SeriesAggregation::Sum) {
-        return Err("a conservation check must read its inflow with the statistic `increase`, summed over all \
-             matching series");
+        return Err(
+            "a conservation check must read its inflow with the statistic `increase`, summed over all \
+             matching series",
+        );
     }
     if inflow.source.is_none() || [outflow, stock].iter().any(|part| part.source != inflow.source) {
         return Err("all series of a conservation check must name the same source");

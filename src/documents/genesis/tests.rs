@@ -11,13 +11,13 @@ use crate::{
 };
 use quorate_types::{Millis, Quantity, SecretKey, TargetId};
 
-fn id(name: &str) -> TargetId {
+fn target_id(name: &str) -> TargetId {
     TargetId::new(name).expect("a valid name")
 }
 
 fn valid_genesis() -> Genesis {
     let target = |name, kind| Target {
-        id: id(name),
+        id: target_id(name),
         kind,
         cooldown: Millis::from_secs(60),
         plans_per_hour: 10,
@@ -29,7 +29,7 @@ fn valid_genesis() -> Genesis {
     };
     let selector = Selector { source: None, name: "queue".to_owned(), attributes: Default::default() };
     let action = PolicyAction {
-        target: id("pool"),
+        target: target_id("pool"),
         change: ActionKind::AddSlots(4),
         cooldown: Millis::from_secs(60),
         expiry: Millis::from_secs(900),
@@ -59,7 +59,7 @@ fn valid_genesis() -> Genesis {
     }
 }
 
-fn action(genesis: &mut Genesis) -> &mut PolicyAction {
+fn first_policy_action(genesis: &mut Genesis) -> &mut PolicyAction {
     genesis.policies[0].action.as_mut().expect("the policy acts")
 }
 
@@ -125,7 +125,7 @@ fn each_invalid_target_has_a_specific_error() {
         ),
         (
             "sorted by name, without duplicates: dag comes after dag",
-            Box::new(|g| g.targets[1].id = id("dag")),
+            Box::new(|g| g.targets[1].id = target_id("dag")),
         ),
         (
             "target pool: min <= initial <= max",
@@ -149,7 +149,7 @@ fn each_invalid_target_has_a_specific_error() {
             "too long for one head",
             Box::new(|g| {
                 let target = g.targets[0].clone();
-                let named = |number| Target { id: id(&format!("{number:0128}")), ..target.clone() };
+                let named = |number| Target { id: target_id(&format!("{number:0128}")), ..target.clone() };
                 g.targets = (0..256).map(named).collect();
             }),
         ),
@@ -162,7 +162,7 @@ fn each_invalid_policy_has_a_specific_error() {
     let cases: [(&str, GenesisMutation); 11] = [
         ("policy \"\"", Box::new(|g| g.policies[0].name = String::new())),
         ("policy \"backlog\": a policy's name", Box::new(|g| g.policies.push(g.policies[0].clone()))),
-        ("there is no target nowhere", Box::new(|g| action(g).target = id("nowhere"))),
+        ("there is no target nowhere", Box::new(|g| first_policy_action(g).target = target_id("nowhere"))),
         (
             "leave must be at most enter",
             Box::new(move |g| {
@@ -184,12 +184,12 @@ fn each_invalid_policy_has_a_specific_error() {
         (
             "policy \"backlog\": cooldown",
             Box::new(|g| {
-                action(g).cooldown = PLAN_HISTORY_RETENTION.plus(Millis::new(1));
+                first_policy_action(g).cooldown = PLAN_HISTORY_RETENTION.plus(Millis::new(1));
             }),
         ),
-        ("expiry must be", Box::new(|g| action(g).expiry = Millis::ZERO)),
-        ("expiry must be", Box::new(|g| action(g).expiry = LONGEST_EXPIRY.plus(Millis::new(1)))),
-        ("verify_within must be", Box::new(|g| action(g).verify_within = Millis::ZERO)),
+        ("expiry must be", Box::new(|g| first_policy_action(g).expiry = Millis::ZERO)),
+        ("expiry must be", Box::new(|g| first_policy_action(g).expiry = LONGEST_EXPIRY.plus(Millis::new(1)))),
+        ("verify_within must be", Box::new(|g| first_policy_action(g).verify_within = Millis::ZERO)),
         (
             "at most 18 digits to fit into a plan",
             Box::new(|g| {
@@ -205,29 +205,40 @@ fn each_invalid_policy_has_a_specific_error() {
 #[test]
 fn each_action_that_does_not_fit_its_target_has_a_specific_error() {
     let cases: [(&str, GenesisMutation); 10] = [
-        ("the action adds 0", Box::new(|g| action(g).change = ActionKind::AddSlots(0))),
+        ("the action adds 0", Box::new(|g| first_policy_action(g).change = ActionKind::AddSlots(0))),
         (
             "the value that the policy sets is outside",
-            Box::new(|g| action(g).change = ActionKind::SetSlots(65)),
+            Box::new(|g| first_policy_action(g).change = ActionKind::SetSlots(65)),
         ),
-        ("only a switch target can be paused", Box::new(|g| action(g).change = ActionKind::Pause)),
-        ("only a pool or number target can be added to", Box::new(|g| action(g).target = id("dag"))),
-        ("the policy's max_step must be", Box::new(|g| action(g).controls.max_step = Some(0))),
+        (
+            "only a switch target can be paused",
+            Box::new(|g| first_policy_action(g).change = ActionKind::Pause),
+        ),
+        (
+            "an action that adds to or sets a value needs a pool or number target",
+            Box::new(|g| first_policy_action(g).target = target_id("dag")),
+        ),
+        ("the policy's max_step must be", Box::new(|g| first_policy_action(g).controls.max_step = Some(0))),
         (
             "max_step, up and down apply only to",
             Box::new(|g| {
-                (action(g).target, action(g).change) = (id("dag"), ActionKind::Pause);
-                action(g).controls.down.way = DirectionState::Paused;
+                (first_policy_action(g).target, first_policy_action(g).change) =
+                    (target_id("dag"), ActionKind::Pause);
+                first_policy_action(g).controls.down.way = DirectionState::Paused;
             }),
         ),
         (
             "max_step, up and down apply only to",
             Box::new(|g| {
-                (action(g).target, action(g).change) = (id("dag"), ActionKind::Pause);
-                action(g).controls.max_step = Some(1);
+                (first_policy_action(g).target, first_policy_action(g).change) =
+                    (target_id("dag"), ActionKind::Pause);
+                first_policy_action(g).controls.max_step = Some(1);
             }),
         ),
-        ("only a target of kind `tasks` can be retried", Box::new(|g| action(g).change = ActionKind::Retry)),
+        (
+            "only a target of kind `tasks` can be retried",
+            Box::new(|g| first_policy_action(g).change = ActionKind::Retry),
+        ),
         (
             "`most` must be from 1 to 100",
             Box::new(|g| g.targets[0].kind = TargetKind::Tasks { most: 101, within: PLAN_HISTORY_RETENTION }),
@@ -236,9 +247,9 @@ fn each_action_that_does_not_fit_its_target_has_a_specific_error() {
             "a retry or a notification cannot be rolled back",
             Box::new(|g| {
                 g.targets[0].kind = TargetKind::Tasks { most: 1, within: PLAN_HISTORY_RETENTION };
-                action(g).target = id("dag");
-                action(g).change = ActionKind::Retry;
-                action(g).on_stale = OnStale::Rollback;
+                first_policy_action(g).target = target_id("dag");
+                first_policy_action(g).change = ActionKind::Retry;
+                first_policy_action(g).on_stale = OnStale::Rollback;
             }),
         ),
     ];
@@ -246,7 +257,7 @@ fn each_action_that_does_not_fit_its_target_has_a_specific_error() {
 }
 
 #[test]
-fn a_conservation_check_must_use_one_source_and_come_last() {
+fn a_conservation_check_must_use_one_source_and_follow_the_other_policies() {
     let part = |source: &str| Selector {
         source: Some(quorate_types::SourceId::new(source).expect("a valid name")),
         name: "m".to_owned(),

@@ -29,7 +29,7 @@ pub const MAX_REPORTED_BUCKETS: usize = 64;
 /// bucket is 0.3% wide.
 const BOUNDS_SCALE: i8 = 8;
 
-const SCALES: std::ops::RangeInclusive<i8> = -10..=20;
+const VALID_SCALES: std::ops::RangeInclusive<i8> = -10..=20;
 
 /// A bound on the binary exponent of any `f64`.
 const MAX_BINARY_EXPONENT: i64 = 1_100;
@@ -74,15 +74,24 @@ pub enum BucketsError {
     Index,
     /// The bucket bounds are not finite or not strictly increasing, or there is not exactly one more count
     /// than there are bounds.
-    #[error("histogram bounds must be finite and strictly increasing, and there must be exactly one bound \
-         fewer than there are buckets")]
+    #[error(
+        "histogram bounds must be finite and strictly increasing, and there must be exactly one bound \
+         fewer than there are buckets"
+    )]
     Bounds,
 }
 
 impl Default for Buckets {
     fn default() -> Self {
         let (negative, positive) = (Vec::new(), Vec::new());
-        Self { scale: *SCALES.end(), zero: 0, negative, positive, ranges: Ranges::EMPTY, extremes: None }
+        Self {
+            scale: *VALID_SCALES.end(),
+            zero: 0,
+            negative,
+            positive,
+            ranges: Ranges::EMPTY,
+            extremes: None,
+        }
     }
 }
 
@@ -99,8 +108,10 @@ impl Buckets {
         negative: (i64, &[u64]),
         positive: (i64, &[u64]),
     ) -> Result<Self, BucketsError> {
-        let scale =
-            i8::try_from(scale).ok().filter(|scale| SCALES.contains(scale)).ok_or(BucketsError::Scale)?;
+        let scale = i8::try_from(scale)
+            .ok()
+            .filter(|scale| VALID_SCALES.contains(scale))
+            .ok_or(BucketsError::Scale)?;
         let side = |(offset, counts): (i64, &[u64])| {
             if counts.len() > MAX_COUNTS {
                 return Err(BucketsError::Index);
@@ -250,13 +261,13 @@ impl Buckets {
     /// bounds are merged only if there are more than [`MAX_BUCKETS`] of them.
     #[must_use]
     pub fn limit_buckets(mut self, most: usize) -> Self {
-        while self.exponential_bucket_count() > most && self.scale > *SCALES.start() {
+        while self.exponential_bucket_count() > most && self.scale > *VALID_SCALES.start() {
             (self.negative, self.positive) = self.at_scale(self.scale - 1);
             self.scale -= 1;
         }
         // Without buckets the scale has no meaning. Reset it, so that equal histograms compare equal.
         if self.exponential_bucket_count() == 0 {
-            self.scale = *SCALES.end();
+            self.scale = *VALID_SCALES.end();
         }
         Self { ranges: self.ranges.limit_ranges(MAX_BUCKETS), ..self }
     }
@@ -347,7 +358,7 @@ impl Buckets {
     }
 
     fn check(&self) -> Result<(), BucketsError> {
-        if !SCALES.contains(&self.scale) {
+        if !VALID_SCALES.contains(&self.scale) {
             return Err(BucketsError::Scale);
         }
         for side in [&self.negative, &self.positive] {

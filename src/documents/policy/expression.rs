@@ -241,8 +241,10 @@ impl Expression {
                 refused("`&&` and `||` need at least two conditions")
             }
             ExpressionStep::Negate if matches!(self.steps[operands[0].0], ExpressionStep::Number(_)) => {
-                refused("a negative number must be encoded as one value, not as the negation of a positive \
-                     number")
+                refused(
+                    "a negative number must be encoded as one value, not as the negation of a positive \
+                     number",
+                )
             }
             ExpressionStep::Negate
             | ExpressionStep::Absolute
@@ -253,9 +255,9 @@ impl Expression {
             | ExpressionStep::Min(_)
             | ExpressionStep::Max(_) => all_are(ValueType::Number, operands).map(|()| ValueType::Number),
             ExpressionStep::Compare(_) => all_are(ValueType::Number, operands).map(|()| ValueType::Condition),
-            step @ (ExpressionStep::All(_) | ExpressionStep::Any(_)) if nests(step) => {
-                refused("a chain of `&&` or of `||` must be encoded as one operation, not as nested operations")
-            }
+            step @ (ExpressionStep::All(_) | ExpressionStep::Any(_)) if nests(step) => refused(
+                "a chain of `&&` or of `||` must be encoded as one operation, not as nested operations",
+            ),
             ExpressionStep::All(_) | ExpressionStep::Any(_) | ExpressionStep::Not => {
                 all_are(ValueType::Condition, operands).map(|()| ValueType::Condition)
             }
@@ -313,7 +315,7 @@ impl Expression {
             let taken = operands.split_off(operands.len() - step.operand_count());
             let taken: Vec<&(String, OperatorPrecedence)> =
                 taken.iter().map(|operand| &texts[*operand]).collect();
-            let text = step.text(&taken, &input);
+            let text = step.format_with_operands(&taken, &input);
             operands.push(texts.len());
             texts.push(text);
         }
@@ -369,7 +371,7 @@ impl ExpressionStep {
         }
     }
 
-    fn text(
+    fn format_with_operands(
         &self,
         operands: &[&(String, OperatorPrecedence)],
         input: &impl Fn(usize) -> String,

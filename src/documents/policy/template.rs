@@ -81,7 +81,7 @@ impl ForEach {
                  `*` matches any text",
             );
         }
-        if self.excepted_patterns().count() > MAX_EXCEPTED_PATTERNS {
+        if self.wildcard_exceptions().count() > MAX_EXCEPTED_PATTERNS {
             return Err("at most 16 `except` entries may contain a `*`; list the other targets by name");
         }
         Ok(())
@@ -90,7 +90,7 @@ impl ForEach {
     /// Returns a predicate that is true for each target that matches the name pattern and is not excluded by
     /// `except`.
     pub fn target_matcher(&self) -> impl Fn(&TargetId) -> bool {
-        let patterns: Vec<&String> = self.excepted_patterns().collect();
+        let patterns: Vec<&String> = self.wildcard_exceptions().collect();
         move |id| {
             matches(&self.target, id)
                 && !self.except.contains(id.as_str())
@@ -98,7 +98,7 @@ impl ForEach {
         }
     }
 
-    fn excepted_patterns(&self) -> impl Iterator<Item = &String> {
+    fn wildcard_exceptions(&self) -> impl Iterator<Item = &String> {
         self.except.iter().filter(|name| name.contains('*'))
     }
 }
@@ -174,7 +174,8 @@ impl Selector {
             let mut filled = parts.next().unwrap_or_default().to_owned();
             for part in parts {
                 let (key, rest) = part.split_once('}').ok_or("a placeholder is missing its closing `}`")?;
-                let missing = || format!("the target has no label `{key}` to fill in the policy's placeholder");
+                let missing =
+                    || format!("the target has no label `{key}` to fill in the policy's placeholder");
                 filled.extend([resolve_placeholder(key, id, labels).ok_or_else(missing)?, rest]);
             }
             Ok::<_, String>(filled)
@@ -328,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn long_instance_names_stay_distinct_in_notifications() {
+    fn long_per_target_policy_names_stay_distinct_in_notifications() {
         assert_eq!(notification_name("late@dag/a").expect("it is short").as_str(), "late:dag/a");
         let long =
             |middle| notification_name(&format!("late@{0}{middle}{0}", "x".repeat(50))).expect("it is cut");

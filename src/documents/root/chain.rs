@@ -55,7 +55,7 @@ impl Root {
         self.check_as_successor(before)?;
         let owners: Vec<PublicKey> =
             self.owner_keys()?.into_iter().chain(before.operators.owner_keys().copied()).collect();
-        self.sign_as_one_of(&owners, earlier, key)
+        self.sign_if_owner(&owners, earlier, key)
     }
 
     /// Validates this root as the successor of `before`, without checking signatures.
@@ -69,7 +69,9 @@ impl Root {
         let committee = before.committee;
         let expected = committee.epoch().next();
         if self.v != 2 {
-            return Err(RootError::Body("every root after the first must have format version `v` = 2".to_owned()));
+            return Err(RootError::Body(
+                "every root after the first must have format version `v` = 2".to_owned(),
+            ));
         }
         if self.epoch != expected {
             return Err(RootError::NotTheNextEpoch { got: self.epoch, expected });
@@ -123,7 +125,9 @@ impl VerifiedRoot {
             return Self::verify_first(envelope_bytes);
         }
         if root.v != 2 {
-            return Err(RootError::Body("every root after the first must have format version `v` = 2".to_owned()));
+            return Err(RootError::Body(
+                "every root after the first must have format version `v` = 2".to_owned(),
+            ));
         }
         let (committee, operators) = root.committee_and_operators()?;
         // Departing owners also signed this root, but it does not list their keys. Ignore their signatures.

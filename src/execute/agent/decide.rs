@@ -93,7 +93,7 @@ pub fn admit_head(
     if document.shard != trust.shard {
         return Err(HeadRefusal::OtherShard { got: document.shard, expected: trust.shard });
     }
-    if entry_of(document, &trust.target).is_none() {
+    if find_head_entry(document, &trust.target).is_none() {
         return Err(HeadRefusal::NotNamed(trust.target.clone()));
     }
     check_high_water_mark(newest, head)
@@ -165,7 +165,7 @@ pub fn newest_head(heads: Vec<Certified<Head>>) -> Result<Option<Certified<Head>
 }
 
 /// Returns the target's entry in a head, if the head names the target exactly once.
-pub fn entry_of<'a>(head: &'a Head, target: &TargetId) -> Option<&'a HeadEntry> {
+pub fn find_head_entry<'a>(head: &'a Head, target: &TargetId) -> Option<&'a HeadEntry> {
     let mut named = head.targets.iter().filter(|entry| entry.target == *target);
     named.next().filter(|_| named.next().is_none())
 }
@@ -367,12 +367,16 @@ impl fmt::Display for IdleReason {
                     seconds(by)
                 );
             }
-            Self::Stopped => "stopped: the quorum signed two conflicting documents, so this agent no longer applies \
-                 plans",
+            Self::Stopped => {
+                "stopped: the quorum signed two conflicting documents, so this agent no longer applies \
+                 plans"
+            }
             Self::Unsettled => "the result of the last change is unknown: the target cannot be read",
             Self::NoHead => "no head yet",
             Self::Stale => "heads are stale: applying nothing new",
-            Self::StaleOnHold => "heads are stale and the newest one has the target on hold: leaving the target unchanged",
+            Self::StaleOnHold => {
+                "heads are stale and the newest one has the target on hold: leaving the target unchanged"
+            }
             Self::RootExpired => "the root has expired: applying nothing new",
             Self::NoPlan => "the target has no plan",
             Self::Removed => "the target was removed from the cluster: leaving it unchanged",
@@ -432,7 +436,7 @@ pub fn decide_next_step(trust: &TrustConfig, state: &AgentState, now: &DecisionI
         return step_when_stale(trust, state, now.observed);
     }
     let Some(head) = now.head else { return AgentStep::Wait(IdleReason::NoHead) };
-    match (clock_fault(trust, head.document(), now), check_sequence(trust, state, head)) {
+    match (check_clock_and_root_expiry(trust, head.document(), now), check_sequence(trust, state, head)) {
         // The interval between heads can exceed the clock tolerance. Keep observing the target, since a new
         // plan always comes with a new head.
         (Some(IdleReason::HeadOld { .. }), Err(AgentStep::Wait(idle)))
@@ -458,7 +462,7 @@ fn step_when_stale(trust: &TrustConfig, state: &AgentState, observed: Option<Des
     // The stored head was verified when it was admitted, and it survives a restart.
     let head = state.head().and_then(HeadHighWaterMark::head);
     // AGENT-12: a target that was added again without a plan has nothing to roll back.
-    let entry = head.as_ref().and_then(|head| entry_of(head, &trust.target));
+    let entry = head.as_ref().and_then(|head| find_head_entry(head, &trust.target));
     // A stop stays in force while heads are stale, because the operator who stopped the target wants no
     // changes to it.
     match entry.filter(|entry| entry.seq > CycleNumber::ZERO).map(|entry| entry.mode) {
@@ -486,7 +490,11 @@ fn step_when_stale(trust: &TrustConfig, state: &AgentState, observed: Option<Des
 }
 
 /// Checks the wall clock (AGENT-4) and the root's expiry.
-fn clock_fault(trust: &TrustConfig, head: &Head, now: &DecisionInputs<'_>) -> Option<IdleReason> {
+fn check_clock_and_root_expiry(
+    trust: &TrustConfig,
+    head: &Head,
+    now: &DecisionInputs<'_>,
+) -> Option<IdleReason> {
     let wall = now.wall;
     let (ahead, behind) = (wall.since(head.time), head.time.since(wall));
     if behind > trust.clock_tolerance {
@@ -514,7 +522,9 @@ fn check_sequence<'a>(
     head: &'a Certified<Head>,
 ) -> Result<&'a HeadEntry, AgentStep> {
     let wait = |idle| Err(AgentStep::Wait(idle));
-    let Some(entry) = entry_of(head.document(), &trust.target) else { return wait(IdleReason::Removed) };
+    let Some(entry) = find_head_entry(head.document(), &trust.target) else {
+        return wait(IdleReason::Removed);
+    };
     if let Some(mark) = state.plan() {
         let taken = mark.plan.document().seq;
         if entry.seq < taken && may_have_lost_plans(&trust.roots, mark.plan.document().epoch) {

@@ -52,7 +52,7 @@ mod state;
 
 pub use decide::{
     AgentStep, DecisionInputs, DocumentRefusal, Freshness, HeadRefusal, IdleReason, TrustConfig, admit_head,
-    check_high_water_mark, decide_next_step, entry_of, newest_head, verify_head,
+    check_high_water_mark, decide_next_step, find_head_entry, newest_head, verify_head,
 };
 pub(crate) use decide::{check_time_order, is_within_limits};
 pub use entitlement::{EntitlementError, check_entitlement, stale_after};

@@ -76,7 +76,7 @@ pub enum ApplyGoal {
 impl ApplyGoal {
     /// Returns the state to set the target to: the desired state of `plan` or its rollback state.
     #[must_use]
-    pub const fn state_in(self, plan: &Plan) -> DesiredState {
+    pub const fn target_state_for(self, plan: &Plan) -> DesiredState {
         match self {
             Self::Desired => plan.desired,
             Self::Rollback | Self::Revert => plan.rollback,
@@ -506,7 +506,7 @@ impl AgentState {
     ///
     /// After a key rotation, replicas reject the old key, and one rejected receipt would block all newer
     /// ones.
-    pub fn sign_outbox(&mut self, key: &SecretKey) -> bool {
+    pub fn sign_pending_receipts_again(&mut self, key: &SecretKey) -> bool {
         let id = key.public().id();
         let mut changed = false;
         for envelope in &mut self.outbox {
@@ -547,6 +547,10 @@ pub struct ReceiptDetails {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl AgentState {
+    pub fn sign_outbox(&mut self, key: &SecretKey) -> bool {
+        self.sign_pending_receipts_again(key)
+    }
+
     pub fn raise_mark(&mut self, mark: &Arc<HeadHighWaterMark>) -> bool {
         self.raise_shared_head(mark)
     }
@@ -592,7 +596,7 @@ impl HeadHighWaterMark {
 impl ApplyGoal {
     #[must_use]
     pub const fn of(self, plan: &Plan) -> DesiredState {
-        self.state_in(plan)
+        self.target_state_for(plan)
     }
 }
 
@@ -628,7 +632,7 @@ mod tests {
     };
     use quorate_types::{Digest, SecretKey, TargetId, UnixMillis};
 
-    const SLOTS: fn(u32) -> DesiredState = |slots| DesiredState::Slots { slots };
+    const SLOTS_STATE: fn(u32) -> DesiredState = |slots| DesiredState::Slots { slots };
 
     fn new_state() -> AgentState {
         AgentState::new(committee().cluster(), target())
@@ -637,13 +641,13 @@ mod tests {
     fn receipt_details() -> ReceiptDetails {
         ReceiptDetails {
             outcome: ReceiptOutcome::Applied {},
-            before: SLOTS(3),
-            after: SLOTS(6),
+            before: SLOTS_STATE(3),
+            after: SLOTS_STATE(6),
             at: UnixMillis::new(1_002_000),
         }
     }
 
-    fn conclude(state: &mut AgentState) -> VerifiedReceipt {
+    fn record_applied_plan(state: &mut AgentState) -> VerifiedReceipt {
         let progress = PlanProgress::Done { outcome: ReceiptOutcome::Applied {} };
         let envelope = state
             .record_outcome(certified_plan(&plan()), progress, receipt_details(), &agent_key())
@@ -659,11 +663,11 @@ mod tests {
         assert_eq!(read(&state), Ok(state.clone()));
         assert!(state.raise_head(&certified_head(&head(7, Mode::Act))));
         state.count_refused_documents(1);
-        state.start_applying(certified_plan(&plan()), SLOTS(3), ApplyGoal::Desired);
+        state.start_applying(certified_plan(&plan()), SLOTS_STATE(3), ApplyGoal::Desired);
         assert_eq!(read(&state), Ok(state.clone()));
         state.record_target_unchanged();
         assert_eq!(read(&state), Ok(state.clone()));
-        conclude(&mut state);
+        record_applied_plan(&mut state);
         assert_eq!(read(&state), Ok(state.clone()));
         let envelope = certified_plan(&plan()).envelope().clone();
         state.stop(Equivocation { kept: envelope.clone(), other: envelope });
@@ -671,10 +675,10 @@ mod tests {
     }
 
     #[test]
-    fn clearing_a_stop_needs_the_matching_digest_and_keeps_the_high_water_marks() {
+    fn clearing_an_equivocation_needs_its_digest_and_keeps_the_high_water_marks() {
         let mut state = new_state();
         assert!(state.raise_head(&certified_head(&head(7, Mode::Act))));
-        conclude(&mut state);
+        record_applied_plan(&mut state);
         let before = state.clone();
         let proof = Equivocation {
             kept: certified_head(&head(7, Mode::Act)).envelope().clone(),
@@ -691,7 +695,7 @@ mod tests {
     #[test]
     fn another_agents_state_and_a_damaged_plan_are_refused() {
         let mut state = new_state();
-        state.start_applying(certified_plan(&plan()), SLOTS(3), ApplyGoal::Desired);
+        state.start_applying(certified_plan(&plan()), SLOTS_STATE(3), ApplyGoal::Desired);
         let other = TargetId::new("other").expect("a valid name");
         let read = AgentState::from_bytes(&state.to_bytes(), &roots(), &other);
         assert!(matches!(read, Err(StateError::Foreign { .. })));
@@ -716,8 +720,8 @@ mod tests {
         let mut state = new_state();
         state.count_refused_documents(1);
         state.count_refused_documents(1);
-        let first = conclude(&mut state).receipt().clone();
-        let second = conclude(&mut state).receipt().clone();
+        let first = record_applied_plan(&mut state).receipt().clone();
+        let second = record_applied_plan(&mut state).receipt().clone();
         assert_eq!((first.counter, first.refused_documents), (1, 2));
         assert_eq!((second.counter, second.refused_documents), (2, 0));
         assert_eq!(state.outbox().len(), 2);
@@ -729,7 +733,7 @@ mod tests {
     fn a_full_outbox_drops_the_oldest_receipts_and_counts_them() {
         let mut state = new_state();
         for number in 0..MAX_PENDING_RECEIPTS + 3 {
-            let reported = conclude(&mut state).receipt().lost_receipts;
+            let reported = record_applied_plan(&mut state).receipt().lost_receipts;
             assert_eq!(reported, (number + 1).saturating_sub(MAX_PENDING_RECEIPTS) as u64);
         }
         assert_eq!((state.outbox().len(), state.lost_receipts()), (MAX_PENDING_RECEIPTS, 3));
@@ -743,12 +747,13 @@ mod tests {
     #[test]
     fn pending_receipts_are_signed_again_after_a_key_rotation() {
         let mut state = new_state();
-        let receipts = [conclude(&mut state), conclude(&mut state)].map(|signed| signed.receipt().clone());
+        let receipts = [record_applied_plan(&mut state), record_applied_plan(&mut state)]
+            .map(|signed| signed.receipt().clone());
         let before = state.clone();
-        assert!(!state.sign_outbox(&agent_key()));
+        assert!(!state.sign_pending_receipts_again(&agent_key()));
         assert_eq!(state, before);
         let rotated = SecretKey::from_seed(&[77; 32]);
-        assert!(state.sign_outbox(&rotated));
+        assert!(state.sign_pending_receipts_again(&rotated));
         let waiting = state.outbox().iter().map(|envelope| {
             let verified =
                 VerifiedReceipt::verify(&envelope.to_json(), &rotated.public(), committee().cluster());
@@ -766,19 +771,19 @@ mod tests {
         let attempt = |state: &AgentState| state.plan().map(|mark| mark.attempt);
         let (first, second) = (Some(PlanAttempt::FIRST), Some(PlanAttempt::FIRST.next()));
         let again: [fn(&mut AgentState); 2] = [
-            |state| state.start_applying(certified_plan(&plan()), SLOTS(3), ApplyGoal::Desired),
+            |state| state.start_applying(certified_plan(&plan()), SLOTS_STATE(3), ApplyGoal::Desired),
             // The target was already in the desired state, so nothing is set before the next rollback.
-            |state| drop(conclude(state)),
+            |state| drop(record_applied_plan(state)),
         ];
         for again in again {
             let mut state = new_state();
             for _ in 0..2 {
-                state.start_applying(certified_plan(&plan()), SLOTS(3), ApplyGoal::Desired);
+                state.start_applying(certified_plan(&plan()), SLOTS_STATE(3), ApplyGoal::Desired);
                 assert_eq!(attempt(&state), first);
                 state.record_target_unchanged();
             }
             settle(&mut state, done());
-            state.start_applying(certified_plan(&plan()), SLOTS(6), ApplyGoal::Rollback);
+            state.start_applying(certified_plan(&plan()), SLOTS_STATE(6), ApplyGoal::Rollback);
             settle(&mut state, PlanProgress::RolledBack {});
             assert_eq!(attempt(&state), first);
             again(&mut state);
@@ -789,11 +794,14 @@ mod tests {
     }
 
     #[test]
-    fn the_read_back_result_follows_from_the_observed_state() {
+    fn a_targets_state_after_a_change_is_classified_as_desired_unchanged_or_other() {
         for (observed, expected) in
             [(6, ReadBackResult::Reached), (3, ReadBackResult::Unchanged), (5, ReadBackResult::Elsewhere)]
         {
-            assert_eq!(ReadBackResult::classify(SLOTS(3), SLOTS(6), SLOTS(observed)), expected);
+            assert_eq!(
+                ReadBackResult::classify(SLOTS_STATE(3), SLOTS_STATE(6), SLOTS_STATE(observed)),
+                expected
+            );
         }
     }
 }

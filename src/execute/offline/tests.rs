@@ -6,7 +6,8 @@ use std::{fs, path::Path, process::Command};
 use super::{DocumentsRefusal, verify_documents};
 use quorate_documents::{
     fixtures::{
-        certified_head, certified_plan, head, head_of, owner_keys, plan, replica_keys, root, signed_envelope,
+        certified_head, certified_plan, head, head_listing_plan, owner_keys, plan, replica_keys, root,
+        signed_envelope,
     },
     head::{HEAD_TYPE, Head, Mode},
     plan::{DesiredState, Limits, PLAN_TYPE, Plan, Preconditions},
@@ -34,7 +35,7 @@ fn signed_root(root: &Root) -> Vec<u8> {
 }
 
 /// Returns a valid root, a plan with this body signed by `signers`, and a head that names that plan.
-fn with_plan(body: Vec<u8>, signers: &[SecretKey]) -> DocumentSet {
+fn documents_with_plan(body: Vec<u8>, signers: &[SecretKey]) -> DocumentSet {
     let mut head = head(7, Mode::Act);
     head.targets[0].plan = Digest::of(&body);
     DocumentSet {
@@ -53,7 +54,7 @@ fn with_edited_plan_json(from: &str, to: &str) -> DocumentSet {
     let text = String::from_utf8(plan().to_bytes()).expect("JSON is UTF-8");
     let changed = text.replacen(from, to, 1);
     assert_ne!(changed, text, "{from} does not occur in {text}");
-    with_plan(changed.into_bytes(), &replica_keys())
+    documents_with_plan(changed.into_bytes(), &replica_keys())
 }
 
 fn with_edited_envelope_json(from: &str, to: &str) -> DocumentSet {
@@ -63,7 +64,7 @@ fn with_edited_envelope_json(from: &str, to: &str) -> DocumentSet {
     DocumentSet { plan: changed.into_bytes(), ..valid_documents() }
 }
 
-fn changed_root(change: impl FnOnce(&mut Root)) -> DocumentSet {
+fn documents_with_edited_root(change: impl FnOnce(&mut Root)) -> DocumentSet {
     let mut root = root();
     change(&mut root);
     DocumentSet { root: signed_root(&root), ..valid_documents() }
@@ -122,10 +123,10 @@ fn valid_documents_pass_both_verifiers() {
     for (what, documents) in [
         ("unmodified", valid_documents()),
         ("without a head", DocumentSet { head: None, ..valid_documents() }),
-        ("all replicas signed", with_plan(plan().to_bytes(), &replica_keys())),
+        ("all replicas signed", documents_with_plan(plan().to_bytes(), &replica_keys())),
         ("on hold", held),
-        ("a switch", with_plan(switch.to_bytes(), &replica_keys())),
-        ("spaces in a body", with_plan(spaced.into_bytes(), &replica_keys())),
+        ("a switch", documents_with_plan(switch.to_bytes(), &replica_keys())),
+        ("spaces in a body", documents_with_plan(spaced.into_bytes(), &replica_keys())),
     ] {
         assert_eq!(verify_in_rust(&documents), Ok(()), "{what}");
         assert_eq!(verify_in_python(&documents), (Some(0), String::new()), "{what}");
@@ -226,7 +227,7 @@ fn both_verifiers_reject_malformed_bodies_that_a_quorum_signed() {
         ("an unknown reason", with_edited_plan_json("\"threshold\"", "\"boredom\"")),
         ("a name with a space", with_edited_plan_json("extract_pool", "extract pool")),
         ("a lone surrogate", with_edited_plan_json("pool.queued_slots", "\\ud800")),
-        ("deep nesting", with_plan("[".repeat(60_000).into_bytes(), &replica_keys())),
+        ("deep nesting", documents_with_plan("[".repeat(60_000).into_bytes(), &replica_keys())),
     ]);
 }
 
@@ -234,10 +235,10 @@ fn both_verifiers_reject_malformed_bodies_that_a_quorum_signed() {
 fn both_verifiers_reject_documents_that_contradict_each_other() {
     let of = |plan: Plan| DocumentSet {
         plan: certified_plan(&plan).envelope().to_json(),
-        head: Some(signed_head(&head_of(7, Mode::Act, &plan))),
+        head: Some(signed_head(&head_listing_plan(7, Mode::Act, &plan))),
         ..valid_documents()
     };
-    let uncertified = |plan: Plan| with_plan(plan.to_bytes(), &replica_keys());
+    let uncertified = |plan: Plan| documents_with_plan(plan.to_bytes(), &replica_keys());
     let headed = |head: Head| DocumentSet { head: Some(signed_head(&head)), ..valid_documents() };
     let bounded = |min, max, max_step| Plan { limits: Limits::Slots { min, max, max_step }, ..plan() };
     let twice = [head(7, Mode::Act).targets, head(7, Mode::Act).targets].concat();
@@ -253,8 +254,11 @@ fn both_verifiers_reject_documents_that_contradict_each_other() {
         ("a rollback outside the limits", of(Plan { rollback: DesiredState::Slots { slots: 13 }, ..plan() })),
         ("states of two kinds", of(Plan { desired: DesiredState::Paused {}, ..plan() })),
         ("slots under a switch", of(Plan { limits: Limits::Switch {}, ..plan() })),
-        ("a head of another plan", headed(head_of(7, Mode::Act, &bounded(1, 12, 5)))),
-        ("a head of another target", headed(head_of(7, Mode::Act, &Plan { target: other, ..plan() }))),
+        ("a head of another plan", headed(head_listing_plan(7, Mode::Act, &bounded(1, 12, 5)))),
+        (
+            "a head of another target",
+            headed(head_listing_plan(7, Mode::Act, &Plan { target: other, ..plan() })),
+        ),
         ("a head without entries", headed(Head { targets: Vec::new(), ..head(7, Mode::Act) })),
         ("a head that names it twice", headed(Head { targets: twice, ..head(7, Mode::Act) })),
         ("a head of another cluster", headed(Head { cluster: Digest::ZERO, ..head(7, Mode::Act) })),
@@ -264,15 +268,21 @@ fn both_verifiers_reject_documents_that_contradict_each_other() {
 #[test]
 fn both_verifiers_reject_inconsistent_roots() {
     let mut cases = vec![
-        ("another epoch", changed_root(|root| root.epoch = Epoch::new(2))),
-        ("a predecessor", changed_root(|root| root.prev = Digest::of(b"x"))),
-        ("no threshold", changed_root(|root| root.owner_threshold = 0)),
-        ("too high a threshold", changed_root(|root| root.owner_threshold = 5)),
-        ("a name twice", changed_root(|root| root.owners[1].name = root.owners[0].name.clone())),
-        ("a key twice", changed_root(|root| root.replicas[1] = root.replicas[0].clone())),
-        ("a replica with an unknown owner", changed_root(|root| root.replicas[0].owner = "x".to_owned())),
-        ("a wrong keyid", changed_root(|root| root.replicas[0].keyid = Digest::of(b"x"))),
-        ("no replicas", changed_root(|root| root.replicas.clear())),
+        ("another epoch", documents_with_edited_root(|root| root.epoch = Epoch::new(2))),
+        ("a predecessor", documents_with_edited_root(|root| root.prev = Digest::of(b"x"))),
+        ("no threshold", documents_with_edited_root(|root| root.owner_threshold = 0)),
+        ("too high a threshold", documents_with_edited_root(|root| root.owner_threshold = 5)),
+        (
+            "a name twice",
+            documents_with_edited_root(|root| root.owners[1].name = root.owners[0].name.clone()),
+        ),
+        ("a key twice", documents_with_edited_root(|root| root.replicas[1] = root.replicas[0].clone())),
+        (
+            "a replica with an unknown owner",
+            documents_with_edited_root(|root| root.replicas[0].owner = "x".to_owned()),
+        ),
+        ("a wrong keyid", documents_with_edited_root(|root| root.replicas[0].keyid = Digest::of(b"x"))),
+        ("no replicas", documents_with_edited_root(|root| root.replicas.clear())),
     ];
     // The encoding is little-endian. No curve point has y = 2, and y = p is a non-canonical encoding of zero.
     let mut two = [0; 32];
@@ -284,7 +294,7 @@ fn both_verifiers_reject_inconsistent_roots() {
     {
         cases.push((
             what,
-            changed_root(|root| {
+            documents_with_edited_root(|root| {
                 root.replicas[0].ed25519 = Digest::from_bytes(key);
                 root.replicas[0].keyid = Digest::of(&key);
             }),
@@ -296,7 +306,7 @@ fn both_verifiers_reject_inconsistent_roots() {
 /// A Python script that signs the message `argv[2]` with the Ed25519 key whose seed is `argv[1]`, using the
 /// identity point as the signature's R component. With `s = k * a`, the signature satisfies the verification
 /// equation, so OpenSSL accepts it.
-const IDENTITY_R: &str = r#"
+const SMALL_ORDER_SIGNATURE_SCRIPT: &str = r#"
 import hashlib, sys
 seed, message = bytes.fromhex(sys.argv[1]), bytes.fromhex(sys.argv[2])
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -313,13 +323,13 @@ print(signature.hex())
 "#;
 
 #[test]
-fn both_verifiers_reject_a_small_order_r_that_openssl_accepts() {
+fn both_verifiers_reject_a_signature_with_a_small_order_point_that_openssl_accepts() {
     let body = plan().to_bytes();
     let message = pae(PLAN_TYPE, &body);
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let key = &replica_keys()[0];
     let forged = Command::new("python3")
-        .args(["-I", "-c", IDENTITY_R, &hex(&key.to_seed()), &hex(&message)])
+        .args(["-I", "-c", SMALL_ORDER_SIGNATURE_SCRIPT, &hex(&key.to_seed()), &hex(&message)])
         .output()
         .expect("python3 is installed (scripts/setup test)");
     assert!(forged.status.success(), "{}", String::from_utf8_lossy(&forged.stderr));

@@ -195,8 +195,10 @@ pub struct VerifiedCase {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CaseError {
     /// The input is too large or is not a DSSE envelope.
-    #[error("the input is not a case envelope (a signed record of one replica's conduct), or is larger than \
-         {MAX_CASE_BYTES} bytes")]
+    #[error(
+        "the input is not a case envelope (a signed record of one replica's conduct), or is larger than \
+         {MAX_CASE_BYTES} bytes"
+    )]
     NoEnvelope,
     /// The envelope has the wrong payload type or invalid signatures.
     #[error(transparent)]

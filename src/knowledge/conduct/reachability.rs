@@ -135,8 +135,8 @@ mod tests {
 
     #[test]
     fn bad_links_and_partitions_are_reported() {
-        type Rows = [Option<&'static [u16]>; 4];
-        let cases: [(Rows, &[&str]); 6] = [
+        type UnreachablePeersByReplica = [Option<&'static [u16]>; 4];
+        let cases: [(UnreachablePeersByReplica, &[&str]); 6] = [
             ([Some(&[]); 4], &[]),
             ([None; 4], &[]),
             ([Some(&[2]), Some(&[]), Some(&[]), Some(&[])], &["bad link between r0 and r2"]),

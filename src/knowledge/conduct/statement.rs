@@ -27,7 +27,7 @@ pub struct ConductHeader {
 }
 
 impl ConductHeader {
-    fn bytes(&self, committee: &Committee) -> Vec<u8> {
+    fn signed_bytes(&self, committee: &Committee) -> Vec<u8> {
         let body = borsh::to_vec(self).expect("writing to memory does not fail");
         statement_bytes(StatementKind::Conduct, &committee.domain(0), &body)
     }
@@ -46,15 +46,15 @@ pub struct SignedConduct {
 impl SignedConduct {
     /// Returns whether the signature is valid for the header's observer in this committee.
     #[must_use]
-    pub fn verifies(&self, committee: &Committee) -> bool {
+    pub fn has_valid_signature(&self, committee: &Committee) -> bool {
         let key = committee.key(self.header.observer);
-        key.is_some_and(|key| key.verify(&self.header.bytes(committee), &self.signature).is_ok())
+        key.is_some_and(|key| key.verify(&self.header.signed_bytes(committee), &self.signature).is_ok())
     }
 
     /// Returns the signed bytes and the signature, in the form used in evidence.
     #[must_use]
     pub fn as_evidence(&self, committee: &Committee) -> SignedStatement {
-        SignedStatement { bytes: self.header.bytes(committee), signature: self.signature }
+        SignedStatement { bytes: self.header.signed_bytes(committee), signature: self.signature }
     }
 }
 
@@ -83,7 +83,10 @@ impl ConductStatement {
     ) -> Self {
         let totals = borsh::to_vec(totals).expect("writing to memory does not fail");
         let header = ConductHeader { observer, window, totals: Digest::of(&totals) };
-        Self { signed: SignedConduct { header, signature: key.sign(&header.bytes(committee)) }, totals }
+        Self {
+            signed: SignedConduct { header, signature: key.sign(&header.signed_bytes(committee)) },
+            totals,
+        }
     }
 
     /// Decodes the signer's counters about its peers. Returns `None` if no honest replica would sign them:
@@ -106,5 +109,14 @@ impl ConductStatement {
     #[must_use]
     pub fn read(&self, size: CommitteeSize) -> Option<ConductCounts> {
         self.decode_totals(size)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl SignedConduct {
+    #[must_use]
+    pub fn verifies(&self, committee: &Committee) -> bool {
+        self.has_valid_signature(committee)
     }
 }

@@ -15,33 +15,33 @@ use quorate_types::{
 const OFFENDER: ReplicaIndex = ReplicaIndex::new(1);
 
 /// Builds a statement with this body and signs it with the offender's key.
-fn signed(kind: StatementKind, domain: &Domain, body: &impl BorshSerialize) -> SignedStatement {
+fn sign_as_offender(kind: StatementKind, domain: &Domain, body: &impl BorshSerialize) -> SignedStatement {
     let body = borsh::to_vec(body).expect("writing to memory does not fail");
     let bytes = statement_bytes(kind, domain, &body);
     SignedStatement { signature: replica_keys()[OFFENDER.as_usize()].sign(&bytes), bytes }
 }
 
 fn vote(view: u64, height: u64, block: &[u8]) -> SignedStatement {
-    signed(StatementKind::Vote, &committee().domain(1), &(view, height, Digest::of(block)))
+    sign_as_offender(StatementKind::Vote, &committee().domain(1), &(view, height, Digest::of(block)))
 }
 
 fn timeout(view: u64, high_qc_view: u64) -> SignedStatement {
-    signed(StatementKind::Timeout, &committee().domain(1), &(view, high_qc_view))
+    sign_as_offender(StatementKind::Timeout, &committee().domain(1), &(view, high_qc_view))
 }
 
 fn proposal(view: u64, block: &[u8], certificates: &[u8]) -> SignedStatement {
     let body = (view, Digest::of(block), Digest::of(certificates));
-    signed(StatementKind::Proposal, &committee().domain(1), &body)
+    sign_as_offender(StatementKind::Proposal, &committee().domain(1), &body)
 }
 
 fn endorsement(kind: u8, number: u64, of: &str, digest: &[u8]) -> SignedStatement {
     let body = (kind, number, of.to_owned(), Digest::of(digest));
-    signed(StatementKind::Endorsement, &committee().domain(0), &body)
+    sign_as_offender(StatementKind::Endorsement, &committee().domain(0), &body)
 }
 
 fn checkpoint(height: u64, state: &[u8]) -> SignedStatement {
     let body = (height, 9_u64, Digest::ZERO, (Digest::of(state), 1_u32, 8_u64));
-    signed(StatementKind::Checkpoint, &committee().domain(1), &body)
+    sign_as_offender(StatementKind::Checkpoint, &committee().domain(1), &body)
 }
 
 fn report(window: u64, signed_at: u64) -> SignedStatement {
@@ -53,7 +53,7 @@ fn report(window: u64, signed_at: u64) -> SignedStatement {
         signed_at: UnixMillis::new(signed_at),
         body: Digest::ZERO,
     };
-    signed(StatementKind::Report, &committee().domain(0), &header)
+    sign_as_offender(StatementKind::Report, &committee().domain(0), &header)
 }
 
 fn verify_contradiction(
@@ -66,7 +66,7 @@ fn verify_contradiction(
 }
 
 #[test]
-fn two_statements_for_one_slot_prove_an_offence() {
+fn two_conflicting_signed_messages_prove_an_offence() {
     let view = StatementSlot::View(View::new(7));
     let plan = StatementSlot::Plan { cycle: 7, target: "pool".to_owned() };
     let head = StatementSlot::Head { number: 7, shard: "0".to_owned() };
@@ -111,7 +111,7 @@ fn two_statements_for_one_slot_prove_an_offence() {
 fn statements_of_an_honest_replica_prove_no_offence() {
     let tick = |at| {
         let tick = Tick { replica: OFFENDER, signed_at: UnixMillis::new(at) };
-        signed(StatementKind::Tick, &committee().domain(0), &tick)
+        sign_as_offender(StatementKind::Tick, &committee().domain(0), &tick)
     };
     let cases = [
         ("a copy", vote(7, 3, b"a"), vote(7, 3, b"a")),
@@ -151,14 +151,15 @@ fn statements_with_the_wrong_signer_or_domain_are_refused() {
     for domain in elsewhere {
         let body = |block: &[u8]| (7_u64, 3_u64, Digest::of(block));
         let (one, other) = (
-            signed(StatementKind::Vote, &domain, &body(b"a")),
-            signed(StatementKind::Vote, &domain, &body(b"b")),
+            sign_as_offender(StatementKind::Vote, &domain, &body(b"a")),
+            sign_as_offender(StatementKind::Vote, &domain, &body(b"b")),
         );
         assert_eq!(verify_contradiction(one, other), Err(EvidenceError::Elsewhere), "{domain:?}");
     }
-    let longer = |block: &[u8]| signed(StatementKind::Vote, &home, &(7_u64, 3_u64, Digest::of(block), 0_u8));
+    let longer =
+        |block: &[u8]| sign_as_offender(StatementKind::Vote, &home, &(7_u64, 3_u64, Digest::of(block), 0_u8));
     assert_eq!(verify_contradiction(longer(b"a"), longer(b"b")), Err(EvidenceError::NoStatement));
-    let huge = |byte: u8| signed(StatementKind::Vote, &home, &vec![byte; 1_000]);
+    let huge = |byte: u8| sign_as_offender(StatementKind::Vote, &home, &vec![byte; 1_000]);
     assert!(matches!(verify_contradiction(huge(0), huge(1)), Err(EvidenceError::TooLarge { .. })));
     // A header that names another replica is not the offender's own report, even if the offender signed it.
     let foreign = |missed| {
@@ -170,7 +171,7 @@ fn statements_with_the_wrong_signer_or_domain_are_refused() {
             signed_at: UnixMillis::ZERO,
             body: Digest::ZERO,
         };
-        signed(StatementKind::Report, &committee().domain(0), &header)
+        sign_as_offender(StatementKind::Report, &committee().domain(0), &header)
     };
     assert_eq!(
         verify_contradiction(foreign(MissedSamples::Anything), foreign(MissedSamples::Nothing)),
@@ -179,7 +180,7 @@ fn statements_with_the_wrong_signer_or_domain_are_refused() {
 }
 
 #[test]
-fn unsorted_statements_are_refused() {
+fn evidence_with_unsorted_statements_is_refused() {
     let Evidence::Contradiction { offender, statements: [first, second] } = double_report(1) else {
         panic!("expected a contradiction between two statements")
     };
@@ -282,7 +283,7 @@ fn a_certificate_that_appears_twice_in_a_proposal_is_verified_once() {
 }
 
 #[test]
-fn a_document_round_trips_and_any_altered_claim_is_refused() {
+fn an_evidence_document_round_trips_and_is_refused_if_its_summary_is_altered() {
     let verified = VerifiedEvidence::verify(double_report(1), &committee()).expect("it is evidence");
     let document = verified.to_json();
     assert_eq!(VerifiedEvidence::from_json(&document, &committee()), Ok(verified));

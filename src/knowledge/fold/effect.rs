@@ -114,7 +114,7 @@ pub(super) fn evaluate_symptom(
     }
     match (&policy.condition, reading) {
         (Condition::Expression { expression, .. }, Some(_)) => {
-            evaluate_expression_effect(expression, &genesis.readings_of(index, &closed.readings))
+            evaluate_expression_effect(expression, &genesis.readings_for_policy(index, &closed.readings))
         }
         (
             Condition::Threshold { side, leave, .. },
@@ -191,7 +191,7 @@ fn evaluate_threshold_effect(
     });
     if all_healthy {
         PlanEffect::Better
-    } else if none_healthy && no_weaker && !has_slowed(side, now, before) {
+    } else if none_healthy && no_weaker && !has_symptom_growth_slowed(side, now, before) {
         PlanEffect::Worse
     } else {
         PlanEffect::Inconclusive
@@ -199,7 +199,11 @@ fn evaluate_threshold_effect(
 }
 
 /// Returns whether the symptom grew at every step before the plan, and grew more slowly after it.
-fn has_slowed(side: ThresholdSide, now: IndicatorObservation, before: &[IndicatorObservation]) -> bool {
+fn has_symptom_growth_slowed(
+    side: ThresholdSide,
+    now: IndicatorObservation,
+    before: &[IndicatorObservation],
+) -> bool {
     let ([first, _, _, last], true) =
         (before, before.is_sorted_by(|one, next| symptom_growth(side, *one, *next) > 0))
     else {

@@ -189,13 +189,13 @@ impl OperatorState {
         match &request.request().request {
             OperatorAction::Stop { targets, .. } => target_indexes(targets, parties.genesis).map(drop),
             OperatorAction::Resume { targets, seen } => {
-                self.stops_to_lift(targets, seen, operator, parties).map(drop)
+                self.stops_removed_by_resume(targets, seen, operator, parties).map(drop)
             }
             OperatorAction::BindAgent { target, ed25519, replaces } => {
-                self.check_bind(target, *ed25519, *replaces, operator, parties).map(drop)
+                self.check_bind_agent_key(target, *ed25519, *replaces, operator, parties).map(drop)
             }
             OperatorAction::UnbindAgent { target, keyid } => {
-                self.check_unbind(target, *keyid, operator, parties.genesis).map(drop)
+                self.check_unbind_agent_key(target, *keyid, operator, parties.genesis).map(drop)
             }
             OperatorAction::ChangeAgents { targets, bind, unbind } => {
                 self.with_agent_keys_changed(targets, *bind, *unbind, operator, parties).map(drop)
@@ -264,23 +264,24 @@ impl OperatorState {
                 Ok(RequestEffects::for_targets(indices))
             }
             OperatorAction::Resume { targets, seen } => {
-                let lifted = self.stops_to_lift(targets, seen, operator, parties)?;
+                let lifted = self.stops_removed_by_resume(targets, seen, operator, parties)?;
                 for (index, stops) in &lifted {
                     if let Some(permit) = self.target_mut(*index) {
-                        permit.lift(stops, cycle, has_plan(*index));
+                        permit.remove_stops(stops, cycle, has_plan(*index));
                     }
                 }
                 Ok(RequestEffects::for_targets(lifted.into_keys().collect()))
             }
             OperatorAction::BindAgent { target, ed25519, replaces } => {
-                let (index, key) = self.check_bind(target, *ed25519, *replaces, operator, parties)?;
+                let (index, key) =
+                    self.check_bind_agent_key(target, *ed25519, *replaces, operator, parties)?;
                 if let Some(permit) = self.target_mut(index) {
                     permit.bind(key, *replaces);
                 }
                 Ok(RequestEffects::default())
             }
             OperatorAction::UnbindAgent { target, keyid } => {
-                let index = self.check_unbind(target, *keyid, operator, parties.genesis)?;
+                let index = self.check_unbind_agent_key(target, *keyid, operator, parties.genesis)?;
                 if let Some(permit) = self.target_mut(index) {
                     permit.unbind(*keyid);
                 }
@@ -302,7 +303,8 @@ impl OperatorState {
                 let wanted = validate_change(&asked, parties)?; // FOLD-O13, FOLD-O17
                 let (request, until) = (request.digest(), signed.expires_at);
                 let signature = PolicySignature { policies: wanted.digest, request, until };
-                let requests = self.policies.sign(operator.key.id(), signature, &wanted, parties, now);
+                let requests =
+                    self.policies.record_signature(operator.key.id(), signature, &wanted, parties, now);
                 let adopted = requests.map(|requests| (wanted, requests));
                 Ok(RequestEffects { target_indexes: BTreeSet::new(), adopted })
             }
@@ -321,7 +323,7 @@ impl OperatorState {
             OperatorAction::Reject { target, plan } => {
                 let (index, _) = self.check_awaiting_approval(target, *plan, parties.genesis, now)?;
                 if let Some(permit) = self.target_mut(index) {
-                    permit.reject();
+                    permit.reject_plan();
                 }
                 Ok(RequestEffects::for_targets(BTreeSet::from([index])))
             }
@@ -344,7 +346,7 @@ impl OperatorState {
     /// if the target had plans before.
     pub(super) fn readd_target(&mut self, index: usize, target: &Target, has_plan: bool) {
         if let Some(permit) = self.target_mut(index) {
-            permit.readd(target, has_plan);
+            permit.reset_for_readded_target(target, has_plan);
         }
     }
 
@@ -411,20 +413,20 @@ impl OperatorState {
     }
 
     /// Withdraws the target's newest plan, so that agents no longer apply it (FOLD-S7).
-    pub(super) fn withdraw(&mut self, index: usize) {
+    pub(super) fn withdraw_plan(&mut self, index: usize) {
         if let Some(permit) = self.target_mut(index) {
-            permit.withdraw();
+            permit.withdraw_plan();
         }
     }
 
     /// Makes a withdrawn plan valid again, unless the target was stopped since. Returns whether the plan is
     /// valid (FOLD-S7).
-    pub(super) fn reinstate(&mut self, index: usize, seq: CycleNumber) -> bool {
-        self.target_mut(index).is_some_and(|permit| permit.reinstate(seq))
+    pub(super) fn reinstate_plan(&mut self, index: usize, seq: CycleNumber) -> bool {
+        self.target_mut(index).is_some_and(|permit| permit.reinstate_plan(seq))
     }
 
     /// Returns the operator stops that a resume request would remove, by target index (FOLD-O3, FOLD-O5).
-    fn stops_to_lift(
+    fn stops_removed_by_resume(
         &self,
         targets: &TargetSelection,
         seen: &BTreeMap<KeyId, u64>,
@@ -439,7 +441,7 @@ impl OperatorState {
             };
             let mut stops = BTreeSet::new();
             let mut unseen = None;
-            for (by, stop) in permit.liftable_stops(operator, &target.owner) {
+            for (by, stop) in permit.removable_stops(operator, &target.owner) {
                 if seen.get(&by).is_some_and(|seen| *seen >= stop.counter) {
                     stops.insert(by);
                 } else {
@@ -450,7 +452,7 @@ impl OperatorState {
             if !stops.is_empty() || is_waiting && !permit.is_stopped() {
                 lifted.insert(index, stops);
             } else if matches!(targets, TargetSelection::These(_)) {
-                return Err(unseen.unwrap_or_else(|| nothing_to_lift_refusal(permit, operator, target)));
+                return Err(unseen.unwrap_or_else(|| nothing_to_resume_refusal(permit, operator, target)));
             }
             later = later.or(unseen);
         }
@@ -463,7 +465,7 @@ impl OperatorState {
 
     /// Checks that the operator may bind this key to the target, and returns the target's index and the key
     /// (FOLD-O10).
-    fn check_bind(
+    fn check_bind_agent_key(
         &self,
         target: &TargetId,
         ed25519: Digest,
@@ -473,7 +475,7 @@ impl OperatorState {
     ) -> Result<(usize, PublicKey), OperatorRefusal> {
         let (index, permit) = self.check_ownership(target, operator, parties.genesis)?;
         let key = parse_agent_key(ed25519, parties)?;
-        permit.may_bind(key.id(), replaces)?;
+        permit.check_can_bind_key(key.id(), replaces)?;
         Ok((index, key))
     }
 
@@ -496,7 +498,7 @@ impl OperatorState {
 
     /// Checks that the operator may unbind this key from the target, and returns the target's index
     /// (FOLD-O11).
-    fn check_unbind(
+    fn check_unbind_agent_key(
         &self,
         target: &TargetId,
         keyid: KeyId,
@@ -504,7 +506,7 @@ impl OperatorState {
         genesis: &Genesis,
     ) -> Result<usize, OperatorRefusal> {
         let (index, permit) = self.check_ownership(target, operator, genesis)?;
-        permit.may_unbind(keyid)?;
+        permit.check_can_unbind_key(keyid)?;
         Ok(index)
     }
 
@@ -592,7 +594,11 @@ fn stopped_later_refusal(target: &Target, by: KeyId, operators: &Operators) -> O
     OperatorRefusal::StoppedLater { target: target.id.clone(), operator: name }
 }
 
-fn nothing_to_lift_refusal(permit: &TargetControls, operator: &Operator, target: &Target) -> OperatorRefusal {
+fn nothing_to_resume_refusal(
+    permit: &TargetControls,
+    operator: &Operator,
+    target: &Target,
+) -> OperatorRefusal {
     if permit.is_stopped() {
         let also = "; only an operator of that owner, or the operator who stopped it, may resume it";
         not_permitted_refusal(operator, target, also)

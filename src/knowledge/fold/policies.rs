@@ -79,7 +79,7 @@ impl PolicySignatures {
 
     /// Records an operator's signature for a change (FOLD-O14, FOLD-O15, FOLD-O18). If the change now has
     /// enough signatures, returns the digests of the requests that signed it.
-    pub(super) fn sign(
+    pub(super) fn record_signature(
         &mut self,
         by: KeyId,
         signature: PolicySignature,
@@ -206,7 +206,8 @@ pub(super) fn validate_change(
     let missing = || {
         OperatorRefusal::BadPolicies(
             "the request asks to keep a policy unchanged, but that policy is not among the current \
-                 policies".to_owned(),
+                 policies"
+                .to_owned(),
         )
     };
     let policies = list.resolve(&genesis.declared_policies()).ok_or_else(missing)?;
@@ -217,7 +218,7 @@ pub(super) fn validate_change(
         .check_approvals(&changed, &changed.policies)
         .map_err(|error| OperatorRefusal::BadPolicies(error.to_string()))?;
     if genesis.rules.checks_policy_steps() {
-        check_steps(&changed).map_err(OperatorRefusal::BadPolicies)?;
+        check_policy_step_sizes(&changed).map_err(OperatorRefusal::BadPolicies)?;
     }
     let changes_policies = changed.policies_digest() != now;
     if !changes_policies && targets.is_none() && sources.is_none() && times.is_none() {
@@ -234,13 +235,15 @@ pub(super) fn validate_change(
 
 /// Checks that no policy changes its target by more than the target's `max_step`. The current policies are
 /// served as a policy file, and policy files must pass this same check.
-fn check_steps(genesis: &Genesis) -> Result<(), String> {
+fn check_policy_step_sizes(genesis: &Genesis) -> Result<(), String> {
     for policy in &genesis.policies {
         let Some(action) = &policy.action else { continue };
         let kind = genesis.target(&action.target).map(|target| &target.kind);
         if let Some(max_step) = kind.and_then(|kind| action.exceeded_max_step(kind)) {
             let (name, target) = (&policy.name, &action.target);
-            return Err(format!("policy {name}: its step is too large: one plan may move {target} by at most {max_step}"));
+            return Err(format!(
+                "policy {name}: its step is too large: one plan may move {target} by at most {max_step}"
+            ));
         }
     }
     Ok(())

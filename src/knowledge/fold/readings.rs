@@ -27,7 +27,7 @@ const MAX_STORED_INTERVALS: usize = 8;
 pub(super) const REMEMBERED_VALUES: usize = 4;
 
 /// Treats a counter that did not increase as having no samples (FOLD-R8).
-pub(super) fn require_progress(increase: MergeOutcome) -> MergeOutcome {
+pub(super) fn treat_zero_increase_as_no_samples(increase: MergeOutcome) -> MergeOutcome {
     match increase {
         MergeOutcome::Value(value) if value.high <= Quantity::ZERO => MergeOutcome::NoSamples,
         MergeOutcome::Value(value) if value.low <= Quantity::ZERO => MergeOutcome::Unknown,
@@ -151,7 +151,7 @@ impl IndicatorHistory {
         let is_learning =
             self.distances.is_empty() && self.values.len() > 2 && genesis.rules.reports_await_series();
         let recent = self
-            .recent_distances(None, parameters)
+            .recent_sample_intervals(None, parameters)
             .filter(|it| is_learning && *it <= parameters.longest_hold);
         if age.times(2) <= recent.max().unwrap_or(learned).times(3) && age <= parameters.longest_hold {
             IndicatorReading::Held { value, since }
@@ -192,7 +192,7 @@ impl IndicatorHistory {
         is_staggered: bool,
         parameters: &Parameters,
     ) -> Option<Millis> {
-        let distances = self.recent_distances(Some(window), parameters);
+        let distances = self.recent_sample_intervals(Some(window), parameters);
         let is_cadence = |distance: &Millis| *distance <= parameters.longest_hold;
         let newest = distances.clone().last().filter(|it| self.last_uncertain.is_none() && is_cadence(it))?;
         if !is_staggered {
@@ -205,7 +205,7 @@ impl IndicatorHistory {
 
     /// Returns the time between each two successive windows in which a value was stored. If `next` is given,
     /// it is treated as one more such window.
-    fn recent_distances(
+    fn recent_sample_intervals(
         &self,
         next: Option<WindowIndex>,
         parameters: &Parameters,
@@ -231,7 +231,7 @@ mod tests {
         Condition, Finality, Genesis, IndicatorHistory, IndicatorReading, Interval, MergeOutcome, Millis,
         Parameters, Policy, Quantity, Statistic, WindowIndex, counter_semantics,
     };
-    use quorate_documents::{fixtures::finding_policy, policy::ThresholdSide, rules::Rules};
+    use quorate_documents::{fixtures::policy_without_action, policy::ThresholdSide, rules::Rules};
 
     const WINDOW: Millis = Millis::from_secs(10);
 
@@ -241,7 +241,7 @@ mod tests {
 
     /// Simulates workers that each export a metric once every six windows, at the offsets in `phases`, until
     /// window 30. Returns the metric's reading in each of 40 windows.
-    fn readings(phases: &[u64]) -> Vec<IndicatorReading> {
+    fn staggered_export_readings(phases: &[u64]) -> Vec<IndicatorReading> {
         let (genesis, mut memory) = (genesis(Rules::Three), IndicatorHistory::default());
         let read = |number: u64| {
             let has_sample = number < 30 && phases.contains(&(number % 6));
@@ -267,7 +267,7 @@ mod tests {
         for (phases, first) in
             [(&[0][..], 34), (&[0, 1], 33), (&[0, 3], 32), (&[0, 1, 2], 33), (&[0, 1, 2, 3], 32)]
         {
-            let absent = (0..).zip(readings(phases)).filter_map(|(number, reading)| {
+            let absent = (0..).zip(staggered_export_readings(phases)).filter_map(|(number, reading)| {
                 reading.detect_absence(WindowIndex::new(number).close(WINDOW), 1_500).map(|_| number)
             });
             assert_eq!(Vec::from_iter(absent), Vec::from_iter(first..40), "{phases:?}");
@@ -277,7 +277,7 @@ mod tests {
     /// Checks rule FOLD-R2.
     #[test]
     fn staggered_values_are_carried_forward_from_the_second_export_round() {
-        assert!(readings(&[0, 1])[6..30].iter().all(|reading| reading.value().is_some()));
+        assert!(staggered_export_readings(&[0, 1])[6..30].iter().all(|reading| reading.value().is_some()));
     }
 
     /// Checks rule FOLD-F1.
@@ -290,7 +290,7 @@ mod tests {
             Condition::Inactivity { after_milli_intervals: 1_500 },
         ];
         let policies = conditions.map(|condition| {
-            let mut policy = Policy { condition, ..finding_policy("jobs") };
+            let mut policy = Policy { condition, ..policy_without_action("jobs") };
             policy.indicator.statistic = Statistic::Increase;
             policy
         });

@@ -94,7 +94,7 @@ impl TargetRecord {
 
     /// Resets the record of a target that was added again (FOLD-F7). The newest plan is kept, because the
     /// next plan must have a higher sequence number.
-    pub(super) fn readd(&mut self, target: &Target) {
+    pub(super) fn reset_for_readded_target(&mut self, target: &Target) {
         let Self { state, newest, .. } = std::mem::replace(self, Self::initial(target));
         self.newest = newest;
         (self.state.newest_plan, self.state.newest_seq) = (state.newest_plan, state.newest_seq);
@@ -143,7 +143,7 @@ impl TargetRecord {
     /// effect on the symptom is still to be evaluated.
     pub(super) fn pending_evaluation(&self, genesis: &Genesis) -> Option<PendingEvaluation> {
         let pending =
-            self.pending.as_ref().filter(|pending| pending.applied && !self.newest_is_fallback())?;
+            self.pending.as_ref().filter(|pending| pending.applied && !self.newest_plan_is_fallback())?;
         let policy = genesis.policies.get(pending.policy).filter(|policy| policy.evaluates_plan_effects())?;
         Some(PendingEvaluation { policy: policy.name.clone(), by: pending.by })
     }
@@ -195,7 +195,7 @@ impl TargetRecord {
 
     /// Returns whether the newest plan applies a policy's fallback state, which is used when the policy has
     /// no reliable input (FOLD-E9).
-    pub(super) fn newest_is_fallback(&self) -> bool {
+    pub(super) fn newest_plan_is_fallback(&self) -> bool {
         self.newest.as_ref().is_some_and(|newest| newest.document().reason == PlanReason::Fallback)
     }
 

@@ -33,7 +33,13 @@ pub(super) struct TemplateFailures {
 impl TemplateFailures {
     /// Records that a policy's plan for `target` failed or was undone. The failure is ignored unless the
     /// policy was generated from a policy template for that target.
-    pub(super) fn record(&mut self, policy: &str, target: &TargetId, now: UnixMillis, genesis: &Genesis) {
+    pub(super) fn record_failure(
+        &mut self,
+        policy: &str,
+        target: &TargetId,
+        now: UnixMillis,
+        genesis: &Genesis,
+    ) {
         let template = genesis.policy(policy).and_then(|policy| genesis.template_for(policy));
         if let Some(Template { policy, .. }) =
             template.filter(|template| template.policy.acts_on_each_target())
@@ -45,7 +51,7 @@ impl TemplateFailures {
     /// Halts the policy templates whose plans failed or were undone on too many targets. Returns each newly
     /// halted template with its first affected target. `changed` returns the number of targets that a
     /// template changed recently.
-    pub(super) fn halt(
+    pub(super) fn halt_failing_templates(
         &mut self,
         now: UnixMillis,
         genesis: &Genesis,

@@ -51,7 +51,9 @@ impl SlidingCounts {
         (window, finality): (WindowIndex, Finality),
         merged: MergeOutcome,
     ) -> MergeOutcome {
-        let Some((over, side)) = genesis.policies.get(index).and_then(period_and_side) else { return merged };
+        let Some((over, side)) = genesis.policies.get(index).and_then(period_and_threshold_side) else {
+            return merged;
+        };
         let events = match (finality, merged) {
             // FOLD-R7
             (Finality::Unconfirmed, _) | (_, MergeOutcome::Unknown) => return MergeOutcome::Unknown,
@@ -120,8 +122,9 @@ impl SlidingCounts {
             let old = before.get(index)?;
             let index = genesis.policy_index(&old.name)?;
             let new = &genesis.policies[index];
-            (old.indicator == new.indicator && period_and_side(old) == period_and_side(new))
-                .then_some((index, count))
+            (old.indicator == new.indicator
+                && period_and_threshold_side(old) == period_and_threshold_side(new))
+            .then_some((index, count))
         });
         self.0 = moved.collect();
     }
@@ -129,13 +132,13 @@ impl SlidingCounts {
     /// Returns whether every count belongs to a policy with `over` and is within the bucket limit.
     pub(super) fn is_consistent_with(&self, genesis: &Genesis) -> bool {
         self.0.iter().all(|(index, count)| {
-            genesis.policies.get(*index).and_then(period_and_side).is_some()
+            genesis.policies.get(*index).and_then(period_and_threshold_side).is_some()
                 && count.buckets.len() as u64 <= BUCKETS_PER_PERIOD + 1
         })
     }
 }
 
-fn period_and_side(policy: &Policy) -> Option<(Millis, ThresholdSide)> {
+fn period_and_threshold_side(policy: &Policy) -> Option<(Millis, ThresholdSide)> {
     let Condition::Threshold { side, .. } = policy.condition else { return None };
     Some((policy.over?, side))
 }
@@ -148,16 +151,16 @@ mod tests {
         Condition, Finality, Genesis, Interval, MergeOutcome, Millis, Policy, Quantity, SlidingCounts,
         ThresholdSide, WindowIndex,
     };
-    use quorate_documents::{fixtures::finding_policy, genesis::Parameters, rules::Rules};
+    use quorate_documents::{fixtures::policy_without_action, genesis::Parameters, rules::Rules};
 
-    fn value(events: i64) -> MergeOutcome {
+    fn exact_merge_outcome(events: i64) -> MergeOutcome {
         let point = Quantity::from_i64(events);
         MergeOutcome::Value(Interval { low: point, median: point, high: point })
     }
 
     /// Feeds one value of `merged` per window into a sliding event count that covers `windows` windows, and
     /// returns the count after each value.
-    fn counts(
+    fn sliding_counts_per_window(
         side: ThresholdSide,
         windows: u64,
         merged: impl IntoIterator<Item = MergeOutcome>,
@@ -170,7 +173,11 @@ mod tests {
             parameters: Parameters::for_window(length),
             targets: Vec::new(),
             sources: Vec::new(),
-            policies: vec![Policy { condition, over: Some(length.times(windows)), ..finding_policy("rare") }],
+            policies: vec![Policy {
+                condition,
+                over: Some(length.times(windows)),
+                ..policy_without_action("rare")
+            }],
             instances: Default::default(),
         };
         let mut spans = SlidingCounts::default();
@@ -184,22 +191,49 @@ mod tests {
     }
 
     #[test]
-    fn an_above_count_is_known_immediately_and_a_below_count_only_after_a_full_period() {
+    fn too_many_events_are_detected_immediately_but_too_few_only_after_a_full_period() {
         use MergeOutcome::{NoSamples, Unknown};
-        let windows = [NoSamples, value(2), NoSamples, value(1), Unknown, NoSamples, NoSamples, NoSamples];
+        let windows = [
+            NoSamples,
+            exact_merge_outcome(2),
+            NoSamples,
+            exact_merge_outcome(1),
+            Unknown,
+            NoSamples,
+            NoSamples,
+            NoSamples,
+        ];
         let at_least =
             |events| MergeOutcome::Value(Interval::point(Quantity::from_i64(events)).without_upper_bound());
-        let above = [NoSamples, value(2), value(2), value(3), Unknown, at_least(1), at_least(0), value(0)];
-        let below = [NoSamples, Unknown, Unknown, value(3), Unknown, Unknown, Unknown, value(0)];
-        assert_eq!(counts(ThresholdSide::Above, 3, windows), above);
-        assert_eq!(counts(ThresholdSide::Below, 3, windows), below);
+        let above = [
+            NoSamples,
+            exact_merge_outcome(2),
+            exact_merge_outcome(2),
+            exact_merge_outcome(3),
+            Unknown,
+            at_least(1),
+            at_least(0),
+            exact_merge_outcome(0),
+        ];
+        let below = [
+            NoSamples,
+            Unknown,
+            Unknown,
+            exact_merge_outcome(3),
+            Unknown,
+            Unknown,
+            Unknown,
+            exact_merge_outcome(0),
+        ];
+        assert_eq!(sliding_counts_per_window(ThresholdSide::Above, 3, windows), above);
+        assert_eq!(sliding_counts_per_window(ThresholdSide::Below, 3, windows), below);
     }
 
     proptest! {
         #[test]
-        fn a_count_is_off_by_at_most_a_thirtieth_and_never_towards_the_symptom(span in 1_usize..200, events in vec(0_i64..3, 300)) {
+        fn a_sliding_count_errs_by_at_most_a_thirtieth_and_never_towards_triggering_its_policy(span in 1_usize..200, events in vec(0_i64..3, 300)) {
             for (side, fewest, most) in [(ThresholdSide::Above, span - span / 30, span), (ThresholdSide::Below, span, span + span / 30)] {
-                let counts = counts(side, span as u64, events.iter().copied().map(value));
+                let counts = sliding_counts_per_window(side, span as u64, events.iter().copied().map(exact_merge_outcome));
                 for (now, count) in counts.into_iter().enumerate().skip(span) {
                     let exact = |windows| Quantity::from_i64(events[..=now].iter().rev().take(windows).sum());
                     let MergeOutcome::Value(count) = count else { panic!("the count must be known") };

@@ -200,7 +200,7 @@ impl ReplicatedState {
                 | ControlCommand::Conduct(_))
                 | Err(_)
         ) {
-            self.targets.invalidate_changing();
+            self.targets.invalidate_changing_targets();
         }
         match command {
             Ok(ControlCommand::Report { report, summary })
@@ -212,7 +212,7 @@ impl ReplicatedState {
             Ok(ControlCommand::Report { report, summary }) => {
                 self.apply_report(&report, summary, body, &mut changes);
             }
-            Ok(ControlCommand::Tick(tick)) => self.apply_tick(&tick, &mut changes),
+            Ok(ControlCommand::Tick(tick)) => self.apply_clock_reading(&tick, &mut changes),
             Ok(ControlCommand::Certified { envelope }) => self.apply_certified_plan(&envelope, &mut changes),
             Ok(ControlCommand::Receipt { envelope }) => self.apply_receipt(envelope, &mut changes),
             Ok(ControlCommand::StateReport { .. }) if !self.genesis.rules.observes_targets() => {
@@ -228,7 +228,9 @@ impl ReplicatedState {
                 changes.push(FoldChange::Malformed); // FOLD-C1
             }
             // FOLD-C1
-            Ok(ControlCommand::Conduct(_)) if !self.has_conduct() => changes.push(FoldChange::Malformed),
+            Ok(ControlCommand::Conduct(_)) if !self.is_conduct_tracked() => {
+                changes.push(FoldChange::Malformed);
+            }
             Ok(ControlCommand::Evidence(evidence)) => self.apply_evidence(evidence, 0, &mut changes),
             Ok(ControlCommand::EvidenceAt { evidence, place: index }) => {
                 self.apply_evidence(evidence, index, &mut changes);
@@ -246,7 +248,7 @@ impl ReplicatedState {
         let index = self.genesis.target_index(&advice.plan().target)?;
         let indicator = self.genesis.policy_index(policy)?;
         let seen = newest_values(&self.histories)(indicator); // FOLD-E3
-        self.targets.record_advice(index, policy, advice, seen)
+        self.targets.record_shadow_plan(index, policy, advice, seen)
     }
 
     /// Returns the state of the target at this index in the genesis.
@@ -404,8 +406,7 @@ impl ReplicatedState {
     }
 
     fn apply_operator_request(&mut self, envelope: &[u8], changes: &mut Vec<FoldChange>) {
-        let (cluster, epoch) = (self.committee.cluster(), self.committee.epoch());
-        let rules = self.genesis.rules;
+        let (cluster, epoch, rules) = (self.committee.cluster(), self.committee.epoch(), self.genesis.rules);
         let verified =
             VerifiedOperatorRequest::verify_with_rules(rules, envelope, &self.operators, cluster, epoch);
         let request = match verified {
@@ -432,9 +433,9 @@ impl ReplicatedState {
                     OperatorAction::Conduct { motion } => {
                         facts = self.conduct.sign_motion(motion, &request, parties, now);
                     }
-                    OperatorAction::Resume { .. } => self.resume(&target_indexes),
+                    OperatorAction::Resume { .. } => self.resume_targets(&target_indexes),
                     OperatorAction::Approve { .. } => {
-                        target_indexes.iter().for_each(|index| self.start_verification(*index)); // FOLD-G6
+                        target_indexes.iter().for_each(|index| self.start_plan_evaluation(*index)); // FOLD-G6
                     }
                     OperatorAction::Stop { .. }
                     | OperatorAction::BindAgent { .. }
@@ -459,16 +460,17 @@ impl ReplicatedState {
                 let request = Box::new(request);
                 changes.push(FoldChange::OperatorRequestLogged { request, heads: numbers });
                 changes.extend(heads.into_iter().chain(facts.into_iter().map(FoldChange::from)));
-                let denied =
-                    |index: &&usize| self.operations.target(**index).is_some_and(TargetControls::is_denied);
+                let denied = |index: &&usize| {
+                    self.operations.target(**index).is_some_and(TargetControls::is_approval_denied)
+                };
                 for index in target_indexes.iter().filter(denied) {
                     changes.extend(self.targets.abandon_plan(*index, now, &self.genesis)); // FOLD-G4, FOLD-G5
                 }
                 if let Some((wanted, requests)) = adopted {
                     self.change_policies(wanted, &requests, changes);
-                    self.renew_rosters(changes);
+                    self.refresh_shard_metadata(changes);
                 } else if changes_keys {
-                    self.renew_rosters(changes);
+                    self.refresh_shard_metadata(changes);
                 }
             }
             Err(why) => {
@@ -480,7 +482,7 @@ impl ReplicatedState {
 
     /// Starts the period after which the effect of the target's newest plan is evaluated, if the plan now has
     /// all its approvals (FOLD-G6).
-    fn start_verification(&mut self, index: usize) {
+    fn start_plan_evaluation(&mut self, index: usize) {
         let may_act = self.operations.target(index).is_some_and(|permit| permit.mode() == Mode::Act);
         if let Some(now) = self.agreed.now().filter(|_| may_act) {
             self.targets.start_evaluation(index, now, &self.genesis, newest_values(&self.histories));

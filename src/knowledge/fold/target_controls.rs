@@ -81,7 +81,7 @@ impl TargetControls {
 
     /// Resets the state of a removed target that was added again. If the target had a plan, that plan stays
     /// on hold (FOLD-F7).
-    pub(super) fn readd(&mut self, target: &Target, has_plan: bool) {
+    pub(super) fn reset_for_readded_target(&mut self, target: &Target, has_plan: bool) {
         let mode = if has_plan { self.mode } else { Mode::Act };
         *self = Self { mode, resumed_in_cycle: self.resumed_in_cycle, ..Self::initial(target) };
     }
@@ -173,13 +173,13 @@ impl TargetControls {
     }
 
     /// Puts the newest plan on hold, so that agents no longer apply it (FOLD-S7).
-    pub(super) fn withdraw(&mut self) {
+    pub(super) fn withdraw_plan(&mut self) {
         self.mode = self.mode.max(Mode::Hold);
     }
 
     /// Makes the withdrawn plan `seq` valid again after it was reported as applied, unless the target was
     /// stopped since. Returns whether the plan is valid (FOLD-S7).
-    pub(super) fn reinstate(&mut self, seq: CycleNumber) -> bool {
+    pub(super) fn reinstate_plan(&mut self, seq: CycleNumber) -> bool {
         let is_valid = !self.is_stopped() && self.resumed_in_cycle < seq;
         if is_valid {
             self.mode = Mode::Act;
@@ -188,7 +188,7 @@ impl TargetControls {
     }
 
     /// Rejects the plan that is waiting for approvals (FOLD-G4).
-    pub(super) fn reject(&mut self) {
+    pub(super) fn reject_plan(&mut self) {
         if let Some(consent) = &mut self.approvals {
             consent.reject();
         }
@@ -209,7 +209,7 @@ impl TargetControls {
     }
 
     /// Returns whether the newest plan can no longer be applied because it did not get its approvals.
-    pub(super) fn is_denied(&self) -> bool {
+    pub(super) fn is_approval_denied(&self) -> bool {
         self.approvals.as_ref().is_some_and(PlanApprovals::is_denied)
     }
 
@@ -233,7 +233,7 @@ impl TargetControls {
 
     /// Removes the stops that the given operators issued for this target (FOLD-O5). If no stop remains and
     /// the target has no plan, its mode returns to `Act`, which lets agents apply plans (FOLD-O6).
-    pub(super) fn lift(&mut self, stops: &BTreeSet<KeyId>, cycle: CycleNumber, has_plan: bool) {
+    pub(super) fn remove_stops(&mut self, stops: &BTreeSet<KeyId>, cycle: CycleNumber, has_plan: bool) {
         self.stops.retain(|by, _| !stops.contains(by));
         if self.is_stopped() {
             return;
@@ -245,7 +245,11 @@ impl TargetControls {
     }
 
     /// Checks that the key can be bound, optionally replacing a bound key (FOLD-O10).
-    pub(super) fn may_bind(&self, key: KeyId, replaces: Option<KeyId>) -> Result<(), OperatorRefusal> {
+    pub(super) fn check_can_bind_key(
+        &self,
+        key: KeyId,
+        replaces: Option<KeyId>,
+    ) -> Result<(), OperatorRefusal> {
         if self.is_bound(key) {
             return Err(OperatorRefusal::AlreadyBound(key));
         }
@@ -271,7 +275,7 @@ impl TargetControls {
     }
 
     /// Checks that the key is bound and is not the only bound key (FOLD-O11).
-    pub(super) fn may_unbind(&self, key: KeyId) -> Result<(), OperatorRefusal> {
+    pub(super) fn check_can_unbind_key(&self, key: KeyId) -> Result<(), OperatorRefusal> {
         if !self.is_bound(key) {
             Err(OperatorRefusal::NotBound(key))
         } else if self.agents().count() == 1 {
@@ -305,10 +309,10 @@ impl TargetControls {
     ) -> Result<Self, OperatorRefusal> {
         let (mut changed, unbind) = (self.clone(), unbind.filter(|key| self.is_bound(*key)));
         if let Some(key) = bind.filter(|key| !self.is_bound(key.id())) {
-            self.may_bind(key.id(), unbind)?;
+            self.check_can_bind_key(key.id(), unbind)?;
             changed.bind(key, unbind);
         } else if let Some(key) = unbind {
-            self.may_unbind(key)?;
+            self.check_can_unbind_key(key)?;
             changed.unbind(key);
         }
         Ok(changed)
@@ -321,7 +325,7 @@ impl TargetControls {
     }
 
     /// Returns the stops of this target that the operator is allowed to remove (FOLD-O5).
-    pub(super) fn liftable_stops(
+    pub(super) fn removable_stops(
         &self,
         operator: &Operator,
         owner: &str,

@@ -106,9 +106,9 @@ impl TargetTable {
 
     /// Reinitializes the record at index `index` for a removed target that was added again (FOLD-F7). Returns
     /// whether the target had plans before.
-    pub(super) fn reinstate(&mut self, index: usize, target: &Target) -> bool {
+    pub(super) fn reset_readded_target(&mut self, index: usize, target: &Target) -> bool {
         let Some(record) = self.records.get_mut(index) else { return false };
-        record.readd(target);
+        record.reset_for_readded_target(target);
         record.newest.is_some()
     }
 
@@ -217,13 +217,13 @@ impl TargetTable {
 
     /// Updates the current time slot (a fixed-length period) after agreed time has advanced, and returns the
     /// shards that need a new head. Every shard needs one when a new slot starts (FOLD-H2).
-    pub(super) fn enter_slot(&mut self, genesis: &Genesis, now: UnixMillis) -> Range<usize> {
-        let slot = slot_of(now, genesis.parameters.head_slot);
+    pub(super) fn advance_time_slot(&mut self, genesis: &Genesis, now: UnixMillis) -> Range<usize> {
+        let slot = time_slot_number(now, genesis.parameters.head_slot);
         if self.slot.replace(slot) == Some(slot) { 0..0 } else { 0..self.numbers.len() }
     }
 
     /// Increments the shard's head number and returns the shard with its new number (FOLD-H2).
-    pub(super) fn next_head(&mut self, shard: usize) -> Option<(Shard, HeadNumber)> {
+    pub(super) fn increment_head_number(&mut self, shard: usize) -> Option<(Shard, HeadNumber)> {
         let number = self.numbers.get_mut(shard)?;
         *number = number.next();
         Some((Shard::new(u16::try_from(shard).ok()?), *number))
@@ -269,12 +269,12 @@ impl TargetTable {
 
     /// Clears the cached digests of the shards' rosters (their targets' owners, agent keys and labels),
     /// because these may have changed (FOLD-H4). Returns the indexes of all shards.
-    pub(super) fn invalidate_rosters(&mut self) -> Range<usize> {
+    pub(super) fn invalidate_metadata_digests(&mut self) -> Range<usize> {
         self.rosters = vec![OnceLock::new(); self.numbers.len()];
         0..self.numbers.len()
     }
 
-    fn is_changing(
+    fn has_change_in_progress(
         &self,
         index: usize,
         genesis: &Genesis,
@@ -298,21 +298,22 @@ impl TargetTable {
         let changing = self.changing.take().unwrap_or_else(|| {
             ChangingTargets::new(
                 genesis,
-                (0..self.records.len()).filter(|index| self.is_changing(*index, genesis, operations, now)),
+                (0..self.records.len())
+                    .filter(|index| self.has_change_in_progress(*index, genesis, operations, now)),
             )
         });
         self.changing.insert(changing)
     }
 
     /// Updates the cache of changing targets after one target received a new plan or receipt (FOLD-P6).
-    pub(super) fn update_changing(
+    pub(super) fn update_changing_targets(
         &mut self,
         index: usize,
         genesis: &Genesis,
         operations: &OperatorState,
         now: UnixMillis,
     ) {
-        let is_changing = self.is_changing(index, genesis, operations, now);
+        let is_changing = self.has_change_in_progress(index, genesis, operations, now);
         if let Some(changing) = &mut self.changing {
             changing.set(genesis, index, is_changing);
         }
@@ -320,7 +321,7 @@ impl TargetTable {
 
     /// Clears the cached set of targets that have a change in progress, because that set may be outdated
     /// (FOLD-P6).
-    pub(super) fn invalidate_changing(&mut self) {
+    pub(super) fn invalidate_changing_targets(&mut self) {
         self.changing = None;
     }
 
@@ -359,7 +360,7 @@ impl TargetTable {
         record.track_plan(now);
         let superseded = record.pending.take().map(|pending| {
             record.record_effect(&pending, PlanEffect::Inconclusive, genesis); // FOLD-E4
-            effect_evaluated_change(&plan.target, &pending, PlanEffect::Inconclusive)
+            build_plan_effect_change(&plan.target, &pending, PlanEffect::Inconclusive)
         });
         record.state.failed = None; // FOLD-E5
         if plan.reason != PlanReason::Rollback {
@@ -516,7 +517,7 @@ impl TargetTable {
             let permit = operations.target(index);
             let is_due = record.evaluation_due_at(permit).is_some_and(|due| end >= due);
             let Some(pending) = record.pending.take_if(|_| is_due) else { continue };
-            let effect = if record.newest_is_fallback() {
+            let effect = if record.newest_plan_is_fallback() {
                 PlanEffect::Inconclusive
             } else {
                 pending.evaluate_effect(closed, genesis)
@@ -525,11 +526,11 @@ impl TargetTable {
                 record.newest.as_ref().is_some_and(|plan| plan.document().reason == PlanReason::Rollback);
             if effect == PlanEffect::Worse && !is_rollback && genesis.rules.halts_templates() {
                 let policy = &genesis.policies[pending.policy].name;
-                self.setbacks.record(policy, &target.id, closed.closed_at, genesis); // FOLD-S9
+                self.setbacks.record_failure(policy, &target.id, closed.closed_at, genesis); // FOLD-S9
             }
             record.record_effect(&pending, effect, genesis);
             record.retry_rollback(permit); // FOLD-E4
-            changes.push(effect_evaluated_change(&target.id, &pending, effect));
+            changes.push(build_plan_effect_change(&target.id, &pending, effect));
         }
         changes
     }
@@ -552,7 +553,11 @@ impl TargetTable {
                     Some(policy) => record.pending = Some(PlanAwaitingEvaluation { policy, ..pending }),
                     // FOLD-F3
                     None => {
-                        changes.push(effect_evaluated_change(&target.id, &pending, PlanEffect::Inconclusive));
+                        changes.push(build_plan_effect_change(
+                            &target.id,
+                            &pending,
+                            PlanEffect::Inconclusive,
+                        ));
                     }
                 }
             }
@@ -568,7 +573,7 @@ impl TargetTable {
     /// Records a policy's shadow-mode plan (FOLD-E7). `seen` holds the newest values of the policy's
     /// indicator. If the plan replaces an earlier shadow-mode plan, returns the evaluated outcome of the
     /// earlier one.
-    pub(super) fn record_advice(
+    pub(super) fn record_shadow_plan(
         &mut self,
         index: usize,
         policy: &str,
@@ -588,12 +593,16 @@ impl TargetTable {
         };
         let superseded = record.standing.replace(standing)?;
         record.record_outcome(AdviceOutcome::Unknown);
-        Some(advice_scored_change(policy, &plan.target, superseded, AdviceOutcome::Unknown))
+        Some(build_shadow_outcome_change(policy, &plan.target, superseded, AdviceOutcome::Unknown))
     }
 
     /// Evaluates each shadow-mode plan whose deadline falls in this closed window. Such a plan is never
     /// applied, so the result shows how its symptom developed without it (FOLD-E8).
-    pub(super) fn score_advice(&mut self, closed: &MergedWindow, genesis: &Genesis) -> Vec<FoldChange> {
+    pub(super) fn evaluate_shadow_plans(
+        &mut self,
+        closed: &MergedWindow,
+        genesis: &Genesis,
+    ) -> Vec<FoldChange> {
         let end = closed.window.close(genesis.parameters.window);
         let mut changes = Vec::new();
         for (TargetRecord { state, .. }, target) in self.records.iter_mut().zip(&genesis.targets) {
@@ -606,7 +615,7 @@ impl TargetTable {
                     evaluate_symptom(closed, genesis, index, &advice.seen).into()
                 });
                 record.record_outcome(regret);
-                changes.push(advice_scored_change(name, &target.id, advice, regret));
+                changes.push(build_shadow_outcome_change(name, &target.id, advice, regret));
             }
         }
         changes
@@ -672,11 +681,11 @@ impl TargetTable {
             plan.at = now;
         }
         record.record_effect(&pending, PlanEffect::Inconclusive, genesis);
-        Some(effect_evaluated_change(&target.id, &pending, PlanEffect::Inconclusive))
+        Some(build_plan_effect_change(&target.id, &pending, PlanEffect::Inconclusive))
     }
 
     /// Clears the target's failed plan, because its rollback may violate the target's new limits (FOLD-F6).
-    pub(super) fn forget_failure(&mut self, index: usize) {
+    pub(super) fn clear_failed_plan(&mut self, index: usize) {
         if let Some(record) = self.records.get_mut(index) {
             record.state.failed = None;
         }
@@ -694,7 +703,7 @@ impl TargetTable {
     }
 }
 
-fn advice_scored_change(
+fn build_shadow_outcome_change(
     policy: &str,
     target: &TargetId,
     advice: PendingAdvice,
@@ -708,7 +717,7 @@ fn advice_scored_change(
     }
 }
 
-fn effect_evaluated_change(
+fn build_plan_effect_change(
     target: &TargetId,
     pending: &PlanAwaitingEvaluation,
     effect: PlanEffect,
@@ -718,7 +727,7 @@ fn effect_evaluated_change(
 
 /// Returns the number of the time slot that contains `now`. Slots have the length `slot` and are counted from
 /// the Unix epoch, so that all replicas enter them together.
-const fn slot_of(now: UnixMillis, slot: Millis) -> u64 {
+const fn time_slot_number(now: UnixMillis, slot: Millis) -> u64 {
     match now.as_millis().checked_div(slot.as_millis()) {
         Some(number) => number,
         None => 0,

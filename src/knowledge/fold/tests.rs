@@ -84,12 +84,12 @@ impl FoldHarness {
     /// Creates a committee of `n` replicas that have all submitted the clock reading [`START_SECS`].
     fn with_agreed_time(n: u8) -> Self {
         let mut replicas = Self::new(n);
-        replicas.tick_all_replicas(START_SECS);
+        replicas.submit_all_clocks(START_SECS);
         replicas
     }
 
-    fn tick_all_replicas(&mut self, seconds: u64) -> Vec<AppliedChanges> {
-        (0..self.keys.len()).map(|replica| self.tick(replica, seconds)).collect()
+    fn submit_all_clocks(&mut self, seconds: u64) -> Vec<AppliedChanges> {
+        (0..self.keys.len()).map(|replica| self.submit_clock(replica, seconds)).collect()
     }
 
     fn apply(&mut self, command: ControlCommand) -> AppliedChanges {
@@ -97,13 +97,13 @@ impl FoldHarness {
         self.state.apply(&encoded.head, &SharedBody::new(&encoded.body))
     }
 
-    fn tick_command(&self, replica: usize, time: UnixMillis) -> ControlCommand {
+    fn clock_command(&self, replica: usize, time: UnixMillis) -> ControlCommand {
         let tick = Tick { replica: replica_index(replica), signed_at: time };
         ControlCommand::Tick(tick.sign(&self.state.committee().domain(0), &self.keys[replica]))
     }
 
-    fn tick(&mut self, replica: usize, seconds: u64) -> AppliedChanges {
-        self.apply(self.tick_command(replica, at(seconds)))
+    fn submit_clock(&mut self, replica: usize, seconds: u64) -> AppliedChanges {
+        self.apply(self.clock_command(replica, at(seconds)))
     }
 
     fn report_command(
@@ -113,7 +113,7 @@ impl FoldHarness {
         seconds: u64,
         summary: &WindowSummary,
     ) -> ControlCommand {
-        self.signed_report(header(replica, window, seconds, summary), summary)
+        self.signed_report(report_header(replica, window, seconds, summary), summary)
     }
 
     fn signed_report(&self, header: ReportHeader, summary: &WindowSummary) -> ControlCommand {
@@ -122,7 +122,7 @@ impl FoldHarness {
         ControlCommand::Report { report, summary: summary.clone().into() }
     }
 
-    fn report(
+    fn submit_report(
         &mut self,
         replica: usize,
         window: u64,
@@ -135,7 +135,8 @@ impl FoldHarness {
     /// Submits a report from every replica two seconds after the window ends, and returns the closed window.
     fn close_window_with_all_reports(&mut self, window: u64, summary: &WindowSummary) -> MergedWindow {
         let seconds = (window + 1) * 10 + 2;
-        let applied = (0..self.keys.len()).map(|replica| self.report(replica, window, seconds, summary));
+        let applied =
+            (0..self.keys.len()).map(|replica| self.submit_report(replica, window, seconds, summary));
         let last = applied.last().expect("there is a replica");
         last.newest_closed().expect("all reports close the window").clone()
     }
@@ -153,11 +154,11 @@ impl FoldHarness {
     }
 
     fn submit_receipt(&mut self, receipt: &Receipt) -> AppliedChanges {
-        self.apply(ControlCommand::Receipt { envelope: signed_receipt(receipt, &agent()) })
+        self.apply(ControlCommand::Receipt { envelope: signed_receipt(receipt, &agent_secret_key()) })
     }
 }
 
-fn agent() -> SecretKey {
+fn agent_secret_key() -> SecretKey {
     SecretKey::from_seed(&[99; 32])
 }
 
@@ -169,7 +170,7 @@ const fn at(seconds: u64) -> UnixMillis {
     UnixMillis::new(seconds * 1000)
 }
 
-fn header(replica: usize, window: u64, seconds: u64, summary: &WindowSummary) -> ReportHeader {
+fn report_header(replica: usize, window: u64, seconds: u64, summary: &WindowSummary) -> ReportHeader {
     ReportHeader {
         replica: replica_index(replica),
         window: WindowIndex::new(window),
@@ -231,7 +232,7 @@ fn genesis() -> Genesis {
         cooldown: Millis::from_secs(60),
         plans_per_hour: 10,
         owner: owner.to_owned(),
-        agent: agent().public(),
+        agent: agent_secret_key().public(),
         seen: Vec::new(),
         labels: Default::default(),
         mode: quorate_documents::policy::PolicyMode::Act,
@@ -319,7 +320,7 @@ fn digest(plan: &Plan) -> Digest {
     Digest::of(&plan.to_bytes())
 }
 
-fn heads(applied: &AppliedChanges) -> Vec<&Head> {
+fn derived_heads(applied: &AppliedChanges) -> Vec<&Head> {
     let mut heads = Vec::new();
     for change in &applied.changes {
         if let FoldChange::HeadDerived(head) = change {
@@ -345,7 +346,7 @@ fn plan_refusal(applied: &AppliedChanges) -> Option<&PlanRefusal> {
     })
 }
 
-fn gaps(applied: &AppliedChanges) -> Vec<(u64, u64, u64)> {
+fn window_gaps(applied: &AppliedChanges) -> Vec<(u64, u64, u64)> {
     let gap = |change: &FoldChange| {
         let FoldChange::Gap { first, last, cycle } = change else { return None };
         Some((first.index(), last.index(), cycle.number()))
@@ -367,7 +368,7 @@ fn closed_windows(applied: &AppliedChanges) -> Vec<(u64, u64, Finality)> {
 fn malformed_commands_change_nothing() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     let root = replicas.state.root();
-    let tick = replicas.tick_command(0, at(START_SECS + 1)).encode();
+    let tick = replicas.clock_command(0, at(START_SECS + 1)).encode();
     let cases: [(&[u8], &[u8]); 5] = [
         (b"", b""),
         (b"\xff", b""),
@@ -388,16 +389,16 @@ fn a_non_canonical_body_is_malformed() {
     let seen = summary(&[("heartbeat", 1), ("queue", 1)]);
     let reversed: Vec<_> = seen.series.iter().rev().collect();
     let body = borsh::to_vec(&reversed).expect("writing to memory does not fail");
-    let header = ReportHeader { body: Digest::of(&body), ..header(0, 100, 1012, &seen) };
+    let header = ReportHeader { body: Digest::of(&body), ..report_header(0, 100, 1012, &seen) };
     let encoded = replicas.signed_report(header, &seen).encode();
     assert_eq!(encoded.body.len(), body.len());
     assert_eq!(replicas.state.apply(&encoded.head, &SharedBody::new(&body)).changes, [FoldChange::Malformed]);
-    assert_eq!(replicas.report(0, 100, 1012, &seen).closed_windows().count(), 1);
+    assert_eq!(replicas.submit_report(0, 100, 1012, &seen).closed_windows().count(), 1);
 }
 
 /// Checks rule FOLD-C2.
 #[test]
-fn a_wrong_signature_changes_nothing_not_even_time() {
+fn a_command_with_a_wrong_signature_changes_neither_state_nor_agreed_time() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     let root = replicas.state.root();
     let seen = summary(&[]);
@@ -409,7 +410,7 @@ fn a_wrong_signature_changes_nothing_not_even_time() {
         ControlCommand::Tick(tick.sign(&replicas.state.committee().domain(0), &replicas.keys[1])),
         ControlCommand::Tick(stranger.sign(&replicas.state.committee().domain(0), &replicas.keys[1])),
         ControlCommand::Report {
-            report: header(0, 100, 1012, &seen).sign(&other_protocol, &replicas.keys[0]),
+            report: report_header(0, 100, 1012, &seen).sign(&other_protocol, &replicas.keys[0]),
             summary: seen.into(),
         },
     ];
@@ -421,9 +422,9 @@ fn a_wrong_signature_changes_nothing_not_even_time() {
 
 /// Checks rule FOLD-C3.
 #[test]
-fn a_body_that_does_not_match_its_header_is_refused_but_advances_time() {
+fn a_report_whose_body_does_not_match_its_header_is_refused_but_advances_time() {
     let mut replicas = FoldHarness::with_agreed_time(1);
-    let header = header(0, 100, 1012, &summary(&[("queue", 1)]));
+    let header = report_header(0, 100, 1012, &summary(&[("queue", 1)]));
     let forged = replicas.signed_report(header.clone(), &summary(&[("queue", 2)]));
     assert_eq!(first_report_refusal(&replicas.apply(forged)), Some(ReportRefusal::BadBody));
     assert_eq!(replicas.state.now(), Some(at(1012)));
@@ -437,10 +438,13 @@ fn a_report_with_too_many_series_is_refused() {
     let mut genesis = genesis();
     genesis.parameters.series_limit = 1;
     let mut replicas = FoldHarness::with_genesis(1, genesis);
-    replicas.tick_all_replicas(START_SECS);
+    replicas.submit_all_clocks(START_SECS);
     let two = summary(&[("queue", 1), ("heartbeat", 1)]);
-    assert_eq!(first_report_refusal(&replicas.report(0, 100, 1012, &two)), Some(ReportRefusal::BadBody));
-    assert_eq!(first_report_refusal(&replicas.report(0, 100, 1012, &summary(&[("queue", 1)]))), None);
+    assert_eq!(
+        first_report_refusal(&replicas.submit_report(0, 100, 1012, &two)),
+        Some(ReportRefusal::BadBody)
+    );
+    assert_eq!(first_report_refusal(&replicas.submit_report(0, 100, 1012, &summary(&[("queue", 1)]))), None);
 }
 
 // T: agreed time
@@ -477,7 +481,7 @@ fn agreed_time_is_bounded_by_an_honest_clock_and_by_the_quorum() {
     for (n, steps) in tables {
         let mut replicas = FoldHarness::new(n);
         for &(replica, time, agreed) in steps {
-            replicas.tick(replica, time);
+            replicas.submit_clock(replica, time);
             let now = replicas.state.now().map_or(0, |now| now.as_millis() / 1000);
             assert_eq!(now, agreed, "n={n}, replica {replica} at {time}");
         }
@@ -488,7 +492,7 @@ fn agreed_time_is_bounded_by_an_honest_clock_and_by_the_quorum() {
 #[test]
 fn an_advance_of_agreed_time_is_reported_once() {
     let mut replicas = FoldHarness::with_agreed_time(4);
-    assert_eq!(replicas.tick(0, 1001).changes, []);
-    assert_eq!(replicas.tick(1, 1001).changes, [FoldChange::TimeMoved(at(1001))]);
-    assert_eq!(replicas.tick(2, 1001).changes, []);
+    assert_eq!(replicas.submit_clock(0, 1001).changes, []);
+    assert_eq!(replicas.submit_clock(1, 1001).changes, [FoldChange::TimeMoved(at(1001))]);
+    assert_eq!(replicas.submit_clock(2, 1001).changes, []);
 }

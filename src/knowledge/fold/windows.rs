@@ -30,14 +30,14 @@ pub(super) const MAX_OPEN_WINDOWS: usize = 8;
 
 /// A logged report, stored until its window closes.
 #[derive(Clone, Debug)]
-pub(super) struct HeldReport {
+pub(super) struct StoredReport {
     pub(super) header: ReportHeader,
     /// The report's body, shared between reports whose bodies are equal.
     pub(super) summary: Arc<WindowSummary>,
 }
 
 /// The reports for one window, by replica.
-pub(super) type Reports = BTreeMap<ReplicaIndex, HeldReport>;
+pub(super) type Reports = BTreeMap<ReplicaIndex, StoredReport>;
 
 /// A window that has just closed, with its reports and any gap that precedes it.
 #[derive(Debug)]
@@ -73,7 +73,7 @@ impl OpenWindows {
     /// Stores a report whose signature and body have been checked.
     pub(super) fn insert_report(
         &mut self,
-        mut report: HeldReport,
+        mut report: StoredReport,
         agreed: &AgreedTime,
         parameters: &Parameters,
     ) -> Result<(), ReportRefusal> {
@@ -96,7 +96,7 @@ impl OpenWindows {
             if window < oldest {
                 return Err(ReportRefusal::OutsideOpenWindows); // FOLD-W5
             }
-            self.evict(replica, oldest); // FOLD-W5
+            self.evict_report(replica, oldest); // FOLD-W5
         }
         let reports = self.reported.entry(window).or_default();
         if let Some(equal) = reports.values().find(|held| held.header.body == report.header.body) {
@@ -117,7 +117,7 @@ impl OpenWindows {
         self.next = self.newest_closed().map(|closed| resized(closed).next()).or(self.next);
     }
 
-    fn evict(&mut self, replica: ReplicaIndex, window: WindowIndex) {
+    fn evict_report(&mut self, replica: ReplicaIndex, window: WindowIndex) {
         if let Some(reports) = self.reported.get_mut(&window) {
             reports.remove(&replica);
             if reports.is_empty() {
@@ -136,7 +136,7 @@ impl OpenWindows {
         let is_final = |window: WindowIndex, reports: &Reports| {
             reports.len() == size.replicas() // FOLD-W6a
                 // FOLD-W6b
-                || (reports.len() >= size.quorum() && agreed.has_passed(settle_time(window, parameters)))
+                || (reports.len() >= size.quorum() && agreed.has_passed(quorum_close_time(window, parameters)))
                 || agreed.has_passed(window_deadline(window, parameters)) // FOLD-W6c
         };
         let newest_final = self.reported.iter().rev().find(|(window, reports)| is_final(**window, reports));
@@ -171,7 +171,7 @@ impl OpenWindows {
     ) -> bool {
         let newest = agreed.replica_time(replica).max(Some(reported));
         self.reported.iter().any(|(window, reports)| {
-            let point = settle_time(*window, parameters);
+            let point = quorum_close_time(*window, parameters);
             let waits = (size.quorum()..size.replicas()).contains(&reports.len());
             waits && clock >= point && !agreed.has_passed(point) && newest < Some(point)
         })
@@ -182,7 +182,7 @@ impl OpenWindows {
         let mut held: BTreeMap<ReplicaIndex, usize> = BTreeMap::new();
         let opens = |window: &WindowIndex| self.next.is_some_and(|next| next <= *window);
         for (window, reports) in &self.reported {
-            let is_of_it = |report: &HeldReport| report.header.window == *window;
+            let is_of_it = |report: &StoredReport| report.header.window == *window;
             if !opens(window) || reports.is_empty() || !reports.values().all(is_of_it) {
                 return false;
             }
@@ -225,14 +225,14 @@ impl BorshDeserialize for OpenWindows {
             let summary =
                 bodies.get(&header.body).cloned().ok_or_else(|| refused("a report's body is missing"))?;
             let reports = reported.entry(header.window).or_default();
-            reports.insert(header.replica, HeldReport { header, summary });
+            reports.insert(header.replica, StoredReport { header, summary });
         }
         Ok(Self { next, reported })
     }
 }
 
 /// Returns the time from which a quorum of reports is enough to close the window.
-fn settle_time(window: WindowIndex, parameters: &Parameters) -> UnixMillis {
+fn quorum_close_time(window: WindowIndex, parameters: &Parameters) -> UnixMillis {
     window.close(parameters.window).plus(parameters.grace).plus(parameters.settle)
 }
 
@@ -250,7 +250,7 @@ pub(super) fn weighted_summaries<'a>(
     selections: &'a SeriesSelectionHistory,
 ) -> Vec<ReportGroup<'a>> {
     let known = LazyCell::new(|| Digest::of_value(&genesis.named_sources()));
-    let counts = |held: &&HeldReport| match &held.header.missed {
+    let counts = |held: &&StoredReport| match &held.header.missed {
         MissedSamples::Nothing => true,
         MissedSamples::Anything => false,
         MissedSamples::Of(MissedSources { unnamed, .. }) => unnamed.is_none_or(|meant| meant == *known),
@@ -267,13 +267,13 @@ pub(super) fn weighted_summaries<'a>(
 
 /// Returns whether a series selector was added so recently that too few of a window's reports were built with
 /// it. A report that was built without the selector may lack some of the series that it matches (MERGE-12).
-pub(super) fn is_too_new(
+pub(super) fn is_selector_too_new(
     selector: &Selector,
     reports: &Reports,
     selections: &SeriesSelectionHistory,
     size: CommitteeSize,
 ) -> bool {
-    let has_it = |held: &&HeldReport| {
+    let has_it = |held: &&StoredReport| {
         let named = selections.lookup(held.header.selection);
         named.is_ok_and(|earlier| earlier.is_none_or(|earlier| earlier.has_selector(selector)))
     };
@@ -289,7 +289,7 @@ pub(super) fn awaited_series(reports: &Reports, rules: Rules) -> Vec<AwaitedSeri
 
 /// Returns whether too few reports contain all of a selector's series to compute their sum (MERGE-14 and
 /// MERGE-17). Applies only under rules 3.
-pub(super) fn is_incomplete(
+pub(super) fn is_sum_incomplete(
     selector: &Selector,
     reports: &Reports,
     awaited: &[AwaitedSeries<'_>],
@@ -297,7 +297,7 @@ pub(super) fn is_incomplete(
     size: CommitteeSize,
 ) -> bool {
     let source = selector.source.as_ref();
-    let is_complete = |held: &HeldReport| match &held.header.missed {
+    let is_complete = |held: &StoredReport| match &held.header.missed {
         MissedSamples::Nothing => true,
         MissedSamples::Anything => false,
         MissedSamples::Of(MissedSources { unheard, .. }) => {
@@ -310,6 +310,6 @@ pub(super) fn is_incomplete(
     let whole = reports
         .values()
         .zip(awaited)
-        .filter(|(held, awaited)| is_complete(held) && !awaited.includes(selector));
+        .filter(|(held, awaited)| is_complete(held) && !awaited.may_be_incomplete_for(selector));
     genesis.rules.partial_values_are_bounds() && !has_enough_reports(size, whole.count())
 }

@@ -387,8 +387,9 @@ pub enum RootRefusal {
 impl RootRefusal {
     /// The refusal for a standby root (signed in advance for a protocol switch) under rules 1, which do not
     /// support such roots.
-    pub const STANDBY_TOO_SOON: Self =
-        Self::Standby("standby roots (roots signed in advance) require rules 2; start an epoch with rules 2 first");
+    pub const STANDBY_TOO_SOON: Self = Self::Standby(
+        "standby roots (roots signed in advance) require rules 2; start an epoch with rules 2 first",
+    );
 
     /// Returns the name used in Postgres and as a metric label.
     #[must_use]
@@ -411,8 +412,10 @@ pub enum EvidenceRefusal {
     #[error("the same offence has already been proven")]
     Duplicate,
     /// The limit of proofs of this kind against the replica has been reached.
-    #[error("{MAX_PROOFS} offences of this kind have already been proven against the replica, which is the \
-         maximum that is recorded")]
+    #[error(
+        "{MAX_PROOFS} offences of this kind have already been proven against the replica, which is the \
+         maximum that is recorded"
+    )]
     Enough,
 }
 

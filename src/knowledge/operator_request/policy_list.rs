@@ -111,13 +111,13 @@ mod tests {
 
     use super::{PolicyList, PolicyListEntry};
     use quorate_documents::{
-        fixtures::finding_policy,
+        fixtures::policy_without_action,
         genesis::{MAX_POLICIES, policies_digest},
     };
 
     #[test]
     fn a_list_round_trips_the_policies_in_order() {
-        let [one, two, three] = ["one", "two", "three"].map(finding_policy);
+        let [one, two, three] = ["one", "two", "three"].map(policy_without_action);
         let in_force = [one.clone(), two.clone()];
         for wanted in [vec![], vec![two.clone(), one.clone()], vec![three, one, two]] {
             let list = PolicyList::from_difference(&in_force, &wanted);
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn a_reference_to_a_missing_policy_returns_none() {
-        let in_force = [finding_policy("one")];
+        let in_force = [policy_without_action("one")];
         assert_eq!(PolicyList(vec![PolicyListEntry::Kept(1)]).resolve(&in_force), None);
     }
 

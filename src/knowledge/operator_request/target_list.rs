@@ -102,11 +102,11 @@ impl TargetList {
         Ok(wanted)
     }
 
-    /// Applies the change like [`Self::targets`]. If the rules allow it, new targets first reuse the indexes
+    /// Applies the change like [`Self::apply_to`]. If the rules allow it, new targets first reuse the indexes
     /// of removed targets (FOLD-F8).
     ///
     /// # Errors
-    /// Those of [`Self::targets`].
+    /// Those of [`Self::apply_to`].
     pub fn apply_with_rules(&self, rules: Rules, in_force: &[Target]) -> Result<Vec<Target>, String> {
         let mut wanted = self.apply_to(in_force)?;
         if rules.reuses_target_slots() {
@@ -352,8 +352,8 @@ mod tests {
     #[test]
     fn required_owners_depend_on_whether_limits_are_relaxed_or_tightened() {
         let before = pool("m", "acme", 12);
-        type Change = fn(&mut Target);
-        let rows: [(Change, bool); 10] = [
+        type TargetEdit = fn(&mut Target);
+        let rows: [(TargetEdit, bool); 10] = [
             (|target| target.mode = super::PolicyMode::Shadow, true),
             (|target| target.labels = [("pool".to_owned(), "other".to_owned())].into(), false),
             (|target| target.kind = TargetKind::Pool { initial: 3, min: 2, max: 9, max_step: 1 }, true),

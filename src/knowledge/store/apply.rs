@@ -235,7 +235,14 @@ async fn insert_changes(
                 decisions::update_plan_effect(connection, position, *plan, *effect).await?;
             }
             FoldChange::AdviceScored { policy, target, advice, regret } => {
-                decisions::insert_advice(connection, position, (policy, target), advice, *regret).await?;
+                decisions::insert_shadow_plan_outcome(
+                    connection,
+                    position,
+                    (policy, target),
+                    advice,
+                    *regret,
+                )
+                .await?;
             }
             FoldChange::PlanRefused { plan, why } => refusals.push_plan(position, *plan, why),
             FoldChange::ReceiptRefused { target, why } => {
@@ -259,7 +266,7 @@ async fn insert_changes(
                 decisions::insert_evidence(connection, position, evidence).await?;
             }
             FoldChange::EvidenceRefused { offender, why } => refusals.push_evidence(position, *offender, why),
-            FoldChange::Conduct(fact) => decisions::insert_fact(connection, position, fact).await?,
+            FoldChange::Conduct(fact) => decisions::insert_conduct_event(connection, position, fact).await?,
             FoldChange::EpochEnded(next) => decisions::insert_epoch(connection, position, next).await?,
             FoldChange::RootRefused(why) => refusals.push_root(position, why),
             FoldChange::Target { .. } => {}

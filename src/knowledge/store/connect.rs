@@ -95,15 +95,15 @@ static MIGRATIONS: Migrator = sqlx::migrate!("../../../migrations");
 
 /// The migrations added after [`MIGRATIONS`]. They only add objects that older programs do not need, and are
 /// tracked in a separate table in which unknown entries are ignored. This keeps downgrades possible.
-static ADDITIONS: LazyLock<Migrator> = LazyLock::new(|| {
+static ADDITIVE_MIGRATIONS: LazyLock<Migrator> = LazyLock::new(|| {
     let mut additions = sqlx::migrate!("../../../migrations/additions");
-    additions.dangerous_set_table_name(ADDITIONS_TABLE);
+    additions.dangerous_set_table_name(ADDITIVE_MIGRATIONS_TABLE);
     additions.set_ignore_missing(true);
     additions
 });
 
 const MIGRATIONS_TABLE: &str = "_sqlx_migrations";
-const ADDITIONS_TABLE: &str = "_quorate_additions";
+const ADDITIVE_MIGRATIONS_TABLE: &str = "_quorate_additions";
 
 /// The identity of the replica that owns a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,7 +135,8 @@ pub struct StoreWriter {
     /// [`StoreIdentity::begins`].
     pub(crate) begins: Option<(Height, Digest)>,
     pub(crate) applied: AppliedHeight,
-    /// The newest view and height that the replica has signed durably. It is set by [`Self::note_signed`].
+    /// The newest view and height that the replica has signed durably. It is set by
+    /// [`Self::record_signed_view`].
     signed: (View, Height),
     pub(crate) gap: Option<LogGap>,
     pub(crate) budget: StorageBudget,
@@ -236,7 +237,7 @@ impl StoreWriter {
 
     /// Records the newest view and height that the replica has signed durably. The next transaction stores
     /// them.
-    pub fn note_signed(&mut self, view: View, height: Height) {
+    pub fn record_signed_view(&mut self, view: View, height: Height) {
         self.signed = self.signed.max((view, height));
     }
 
@@ -350,10 +351,10 @@ async fn check_and_lock(
     found: ExpectedContents,
 ) -> Result<bool, ConnectError> {
     check_server(connection).await?;
-    check_complete(connection, found).await?;
+    check_tables_complete(connection, found).await?;
     check_owner(connection, identity).await?;
     let pending = has_pending_migrations(connection, &MIGRATIONS, MIGRATIONS_TABLE).await?
-        | has_pending_migrations(connection, &ADDITIONS, ADDITIONS_TABLE).await?;
+        | has_pending_migrations(connection, &ADDITIVE_MIGRATIONS, ADDITIVE_MIGRATIONS_TABLE).await?;
     // A backend that waits for a lock then notices within 2 s that its client is gone. Not every system can.
     let _ = sqlx::raw_sql("SET client_connection_check_interval = '2s'").execute(&mut *connection).await;
     let is_free = sqlx::query_scalar!(r#"SELECT pg_try_advisory_lock($1) AS "free!""#, WRITER_LOCK)
@@ -378,7 +379,10 @@ enum ExpectedContents {
 
 /// Rejects a database that was emptied or is being restored. `pg_restore` adds primary keys last, so a
 /// missing key indicates a restore in progress.
-async fn check_complete(connection: &mut PgConnection, found: ExpectedContents) -> Result<(), ConnectError> {
+async fn check_tables_complete(
+    connection: &mut PgConnection,
+    found: ExpectedContents,
+) -> Result<(), ConnectError> {
     if !has_table(connection, "replica_meta").await? {
         return if found == ExpectedContents::Anything { Ok(()) } else { Err(ConnectError::Emptied) };
     }
@@ -505,7 +509,7 @@ async fn migrate(connection: &mut PgConnection) -> Result<(), ConnectError> {
     // A migration may scan whole tables, so only the lock timeout remains in effect.
     sqlx::raw_sql("SET statement_timeout = 0").execute(&mut *connection).await.map_err(setting)?;
     // `run` cannot be called from a task that moves between threads: its `Acquire` is not general enough.
-    for migrations in [&MIGRATIONS, &*ADDITIONS] {
+    for migrations in [&MIGRATIONS, &*ADDITIVE_MIGRATIONS] {
         migrations.run_direct(None, &mut *connection, false).await.map_err(ConnectError::Migrate)?;
     }
     sqlx::raw_sql("RESET statement_timeout").execute(connection).await.map_err(setting)?;

@@ -341,7 +341,7 @@ pub(crate) async fn insert_evidence(
     Ok(())
 }
 
-pub(crate) async fn insert_fact(
+pub(crate) async fn insert_conduct_event(
     connection: &mut PgConnection,
     position: ChangePosition,
     fact: &ConductFact,
@@ -406,7 +406,7 @@ pub(crate) async fn update_plan_effect(
 }
 
 /// Stores the evaluated outcome of a shadow-mode plan, which was never applied.
-pub(crate) async fn insert_advice(
+pub(crate) async fn insert_shadow_plan_outcome(
     connection: &mut PgConnection,
     position: ChangePosition,
     (policy, target): (&str, &TargetId),

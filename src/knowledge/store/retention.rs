@@ -230,7 +230,7 @@ impl StoreWriter {
         let has_more = i64::try_from(old.len()).is_ok_and(|count| count == TABLES_PER_SWEEP);
         let mut dropped = 0;
         for table in old {
-            self.drop_day(table).await?;
+            self.drop_day_partition(table).await?;
             dropped += 1;
         }
         Ok(SweepOutcome { dropped, has_more })
@@ -273,7 +273,7 @@ impl StoreWriter {
         .map_err(StatementError::for_table("merged_windows"))
     }
 
-    async fn drop_day(&mut self, table: OldTable) -> Result<(), ApplyError> {
+    async fn drop_day_partition(&mut self, table: OldTable) -> Result<(), ApplyError> {
         let OldTable { name, parent, is_pending } = table;
         if let Some(parent) = parent {
             let how = if is_pending { "FINALIZE" } else { "CONCURRENTLY" };

@@ -285,7 +285,7 @@ pub(crate) async fn insert_gap(
 }
 
 /// Serializes an agent's reported state, which the metrics contradict, as a JSON object.
-fn claim_json(claim: &ContradictedClaim) -> String {
+fn contradicted_state_json(claim: &ContradictedClaim) -> String {
     let claim = ContradictedClaim { series: sanitize_text(&claim.series), ..claim.clone() };
     serde_json::to_string(&claim).expect("strings and integers are valid JSON")
 }
@@ -321,7 +321,7 @@ impl FindingRows {
         self.since_ms.push(time_ms(finding.since));
         self.observed.push(finding.observed.as_ref());
         self.against.push(finding.against.map(|quantity| quantity.to_string()));
-        self.claim.push(finding.claim.as_deref().map(claim_json));
+        self.claim.push(finding.claim.as_deref().map(contradicted_state_json));
         Ok(())
     }
 

@@ -159,7 +159,7 @@ impl<'a> CountedReports<'a> {
 
     /// Returns whether a report can be used to merge values from `source`, given that it may lack the samples
     /// in `missed` (MERGE-9). If `source` is `None`, the report must be usable for all sources.
-    fn counts_for_source(&self, missed: &MissedSamples, source: Option<&SourceId>) -> bool {
+    fn is_usable_for_source(&self, missed: &MissedSamples, source: Option<&SourceId>) -> bool {
         match (missed, source) {
             (MissedSamples::Nothing, _) => true,
             (MissedSamples::Anything, _) => false,
@@ -174,8 +174,8 @@ impl<'a> CountedReports<'a> {
 
     /// Returns whether a group of identical reports can be used to merge the series that `selector` matches
     /// (MERGE-9 and MERGE-12).
-    fn counts_for(&self, weighted: &ReportGroup<'_>, selector: &Selector) -> bool {
-        self.counts_for_source(weighted.missed, selector.source.as_ref())
+    fn is_usable_for_selector(&self, weighted: &ReportGroup<'_>, selector: &Selector) -> bool {
+        self.is_usable_for_source(weighted.missed, selector.source.as_ref())
             && weighted.earlier.is_none_or(|earlier| earlier.has_selector(selector))
     }
 
@@ -191,11 +191,11 @@ impl<'a> CountedReports<'a> {
         let (mut values, mut silent) = (Vec::with_capacity(self.counted), 0);
         let reports = self.distinct.iter().zip(&self.indexed);
         for (weighted, indexed) in
-            reports.filter(|(weighted, _)| self.counts_for(weighted, &indicator.selector))
+            reports.filter(|(weighted, _)| self.is_usable_for_selector(weighted, &indicator.selector))
         {
             match indexed.value(indicator, rises) {
                 Some(value) => values.extend(std::iter::repeat_n(value, weighted.reports)),
-                None if indexed.proves_silence(&indicator.selector) => silent += weighted.reports,
+                None if indexed.proves_no_samples(&indicator.selector) => silent += weighted.reports,
                 None => {}
             }
         }
@@ -221,11 +221,13 @@ impl<'a> CountedReports<'a> {
         mut indicators: impl Iterator<Item = &'i Indicator>,
     ) -> bool {
         (!self.has_too_few_reports() || all.has_too_few_reports())
-            && indicators.all(|it| self.has_enough_for(&it.selector) || !all.has_enough_for(&it.selector))
+            && indicators.all(|it| {
+                self.has_enough_reports_for(&it.selector) || !all.has_enough_reports_for(&it.selector)
+            })
     }
 
-    fn has_enough_for(&self, selector: &Selector) -> bool {
-        let counted = self.distinct.iter().filter(|weighted| self.counts_for(weighted, selector));
+    fn has_enough_reports_for(&self, selector: &Selector) -> bool {
+        let counted = self.distinct.iter().filter(|weighted| self.is_usable_for_selector(weighted, selector));
         has_enough_reports(self.size, counted.map(|weighted| weighted.reports).sum())
     }
 
@@ -236,10 +238,12 @@ impl<'a> CountedReports<'a> {
         for indicator in indicators {
             let (merged, selector) = (self.indicator(indicator), &indicator.selector);
             let reports = self.distinct.iter().zip(&self.indexed).enumerate();
-            for (index, (weighted, indexed)) in reports.filter(|(_, (it, _))| self.counts_for(it, selector)) {
+            for (index, (weighted, indexed)) in
+                reports.filter(|(_, (it, _))| self.is_usable_for_selector(it, selector))
+            {
                 let is_outlying = match (merged, indexed.value(indicator, IncreaseMode::InWindow)) {
                     (MergeOutcome::Value(interval), Some(value)) => is_far_from(interval, value),
-                    (MergeOutcome::Value(_), None) => indexed.proves_silence(selector),
+                    (MergeOutcome::Value(_), None) => indexed.proves_no_samples(selector),
                     (MergeOutcome::NoSamples, value) => value.is_some(),
                     (MergeOutcome::Unknown, _) => false,
                 };
@@ -286,9 +290,11 @@ impl<'a> CountedReports<'a> {
         // A selector with too few counted reports has no new merged value, so it must not exclude any report
         // here.
         let mut selectors: Vec<_> = indicators.iter().map(|indicator| &indicator.selector).collect();
-        selectors.retain(|selector| self.has_enough_for(selector));
+        selectors.retain(|selector| self.has_enough_reports_for(selector));
         let reports = (self.distinct.iter().zip(&self.indexed))
-            .filter(|(weighted, _)| selectors.iter().all(|selector| self.counts_for(weighted, selector)))
+            .filter(|(weighted, _)| {
+                selectors.iter().all(|selector| self.is_usable_for_selector(weighted, selector))
+            })
             .map(|(weighted, indexed)| {
                 let median = |indicator: &&Indicator| {
                     indexed.value(indicator, IncreaseMode::InWindow).map(|value| value.median)
@@ -318,14 +324,15 @@ impl<'a> CountedReports<'a> {
             })
             .collect();
         let (mut values, mut here) = (Vec::with_capacity(self.counted), Vec::new());
-        while let Some(key) = cursors.iter_mut().filter_map(SeriesCursor::key).min() {
+        while let Some(key) = cursors.iter_mut().filter_map(SeriesCursor::peek_key).min() {
             let source = Some(&key.source);
             here.clear();
             let mut silent = 0;
             for cursor in &mut cursors {
-                let (summary, weighted) = (cursor.take(key).filter(|it| !it.is_awaited()), cursor.weighted);
+                let (summary, weighted) =
+                    (cursor.take_if_next(key).filter(|it| !it.is_awaited()), cursor.weighted);
                 match summary {
-                    Some(_) | None if !self.counts_for_source(weighted.missed, source) => {}
+                    Some(_) | None if !self.is_usable_for_source(weighted.missed, source) => {}
                     Some(summary) if summary.is_partial() && self.rules.partial_values_are_bounds() => {}
                     Some(summary) => here.push((summary, weighted.reports)),
                     None if weighted.earlier.is_some_and(|earlier| !earlier.has(key)) => {} // MERGE-12
@@ -419,11 +426,11 @@ struct SeriesCursor<'a, 'r> {
 }
 
 impl<'a> SeriesCursor<'a, '_> {
-    fn key(&mut self) -> Option<&'a SeriesKey> {
+    fn peek_key(&mut self) -> Option<&'a SeriesKey> {
         self.series.peek().map(|(key, _)| *key)
     }
 
-    fn take(&mut self, key: &SeriesKey) -> Option<&'a SeriesSummary> {
+    fn take_if_next(&mut self, key: &SeriesKey) -> Option<&'a SeriesSummary> {
         self.series.next_if(|(next, _)| *next == key).map(|(_, summary)| summary)
     }
 }

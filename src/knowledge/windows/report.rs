@@ -41,7 +41,7 @@ impl<'a> AwaitedSeries<'a> {
         Self { series: SeriesLookup::new(rules, awaited()), unseen }
     }
 
-    fn may_have_unseen(&self, selector: &Selector) -> bool {
+    fn may_have_unreceived_series(&self, selector: &Selector) -> bool {
         let sources = self.unseen.get(selector.name.as_str());
         sources.is_some_and(|sources| selector.source.as_ref().is_none_or(|source| sources.contains(source)))
             || self
@@ -52,8 +52,8 @@ impl<'a> AwaitedSeries<'a> {
 
     /// Returns whether the window's samples for the selector may be incomplete. That is the case if it
     /// matches a series that did not export in this window, or one that the replica may never have received.
-    pub(crate) fn includes(&self, selector: &Selector) -> bool {
-        self.may_have_unseen(selector) || self.series.matching_values(selector).next().is_some()
+    pub(crate) fn may_be_incomplete_for(&self, selector: &Selector) -> bool {
+        self.may_have_unreceived_series(selector) || self.series.matching_values(selector).next().is_some()
     }
 }
 
@@ -101,7 +101,7 @@ impl<'a> IndexedReport<'a> {
     /// Returns whether the selector matches an awaited series: one that is active but did not export in this
     /// window.
     pub(super) fn has_awaited_series(&self, selector: &Selector) -> bool {
-        self.awaited.includes(selector)
+        self.awaited.may_be_incomplete_for(selector)
     }
 
     /// Returns the keys of the series that match the selector.
@@ -117,7 +117,7 @@ impl<'a> IndexedReport<'a> {
 
     /// Returns whether this report is complete enough that having no value for `selector` proves that no
     /// samples were sent (MERGE-11).
-    pub(super) fn proves_silence(&self, selector: &Selector) -> bool {
+    pub(super) fn proves_no_samples(&self, selector: &Selector) -> bool {
         self.is_complete(selector.source.as_ref()) && !self.has_partial_series(selector)
     }
 
@@ -133,17 +133,17 @@ impl<'a> IndexedReport<'a> {
         let awaited = self.awaited.series.matching_values(selector);
         let compute = || {
             let mut value = combine_series(self.rules, indicator, &selected)?;
-            let mut is_exact = !self.rules.partial_values_are_bounds() || self.proves_silence(selector);
+            let mut is_exact = !self.rules.partial_values_are_bounds() || self.proves_no_samples(selector);
             let awaits = match statistic {
                 Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Mean => true,
                 Statistic::Increase => rises == IncreaseMode::Newest,
                 Statistic::P50 | Statistic::P90 | Statistic::P99 => false,
             };
-            if awaits && self.awaited.includes(selector) {
+            if awaits && self.awaited.may_be_incomplete_for(selector) {
                 value = combine_with_awaited(self.rules, indicator, &selected, &awaited)?;
             }
             if awaits || rises == IncreaseMode::Rate {
-                is_exact &= !self.awaited.may_have_unseen(selector);
+                is_exact &= !self.awaited.may_have_unreceived_series(selector);
             }
             Some(if is_exact { value } else { as_bound(value, indicator) })
         };
@@ -210,7 +210,7 @@ fn combine_series<'a>(
         (SeriesAggregation::Sum, Statistic::Mean) => {
             let nothing = (Quantity::ZERO, 0_u64);
             let (sum, count) = matching()
-                .filter_map(mean_parts)
+                .filter_map(sum_and_count)
                 .fold(nothing, |(sum, count), part| (sum.plus(part.0), count.saturating_add(part.1)));
             sum.divided_by(count).map(Interval::point)
         }
@@ -240,7 +240,7 @@ pub(super) fn statistic_of(rules: Rules, statistic: Statistic, summary: &SeriesS
             Statistic::Last | Statistic::Min | Statistic::Max,
         )
         | (SeriesSummary::Awaited(PendingSeries::Increase(value)), Statistic::Increase) => *value,
-        (_, Statistic::Mean) => mean_parts(summary).and_then(|(sum, count)| sum.divided_by(count))?,
+        (_, Statistic::Mean) => sum_and_count(summary).and_then(|(sum, count)| sum.divided_by(count))?,
         (
             SeriesSummary::Distribution { buckets, count, .. },
             Statistic::P50 | Statistic::P90 | Statistic::P99,
@@ -273,7 +273,7 @@ fn quantile(rules: Rules, statistic: Statistic, buckets: &Buckets, count: u64) -
 }
 
 /// Returns the sum and the number of values. A counter has no values to average.
-const fn mean_parts(summary: &SeriesSummary) -> Option<(Quantity, u64)> {
+const fn sum_and_count(summary: &SeriesSummary) -> Option<(Quantity, u64)> {
     match summary {
         SeriesSummary::Level { sum, samples, .. } => Some((*sum, *samples)),
         SeriesSummary::Distribution { count, sum, .. } => Some((*sum, *count)),

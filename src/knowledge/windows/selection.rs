@@ -50,7 +50,7 @@ impl<'a, V> SeriesLookup<'a, V> {
         let filed = series
             .iter()
             .enumerate()
-            .flat_map(|(position, (key, _))| series_terms(key).map(move |term| (term, position)));
+            .flat_map(|(position, (key, _))| series_index_terms(key).map(move |term| (term, position)));
         Self { rules, index: TermIndex::new(filed.collect()), series }
     }
 
@@ -64,8 +64,9 @@ impl<'a, V> SeriesLookup<'a, V> {
         &self,
         selector: &Selector,
     ) -> impl Iterator<Item = (&'a SeriesKey, &'a V)> + Clone {
-        let fewest =
-            selector_terms(selector).map(|term| self.index.lookup(term)).min_by_key(|filed| filed.len());
+        let fewest = selector_index_terms(selector)
+            .map(|term| self.index.lookup(term))
+            .min_by_key(|filed| filed.len());
         let candidates = fewest.unwrap_or_default().iter().map(|(_, index)| self.series[*index]);
         candidates.filter(move |(key, _)| selects(self.rules, selector, key))
     }
@@ -96,9 +97,9 @@ impl SeriesSelection {
     pub fn new<'a>(selectors: impl IntoIterator<Item = &'a Selector>) -> Self {
         let selectors: Vec<Selector> = BTreeSet::from_iter(selectors).into_iter().cloned().collect();
         let mut asked: BTreeMap<u64, usize> = BTreeMap::new();
-        selectors.iter().flat_map(selector_terms).for_each(|term| *asked.entry(term).or_default() += 1);
+        selectors.iter().flat_map(selector_index_terms).for_each(|term| *asked.entry(term).or_default() += 1);
         let rarest = selectors.iter().enumerate().filter_map(|(position, selector)| {
-            Some((selector_terms(selector).min_by_key(|term| asked[term])?, position))
+            Some((selector_index_terms(selector).min_by_key(|term| asked[term])?, position))
         });
         Self { index: TermIndex::new(rarest.collect()), digest: Digest::of_value(&selectors), selectors }
     }
@@ -118,29 +119,29 @@ impl SeriesSelection {
     /// Returns whether reports include this series.
     #[must_use]
     pub fn has(&self, key: &SeriesKey) -> bool {
-        self.includes_filtered(key, |_| true)
+        self.includes_with_selector_filter(key, |_| true)
     }
 
     /// Returns whether a policy or target reads this series. Unlike [`Self::has`], it returns `false` for a
     /// heartbeat that no selector matches.
     #[must_use]
     pub fn is_read_by_selector(&self, key: &SeriesKey) -> bool {
-        self.matches_filtered(key, |_| true)
+        self.matches_with_selector_filter(key, |_| true)
     }
 
     /// Returns whether a policy or target reads this metric from this source, ignoring attributes.
     #[must_use]
     pub fn names_metric(&self, source: &SourceId, name: &str) -> bool {
-        self.has_selector_of(Some(source), name) || self.names_metric_of_any_source(name)
+        self.has_selector_for_metric(Some(source), name) || self.names_metric_of_any_source(name)
     }
 
     /// Returns whether a policy or target reads a metric without naming a source.
     #[must_use]
     pub fn names_metric_of_any_source(&self, name: &str) -> bool {
-        self.has_selector_of(None, name)
+        self.has_selector_for_metric(None, name)
     }
 
-    fn has_selector_of(&self, source: Option<&SourceId>, name: &str) -> bool {
+    fn has_selector_for_metric(&self, source: Option<&SourceId>, name: &str) -> bool {
         let order =
             |selector: &Selector| (selector.source.as_ref(), selector.name.as_str()).cmp(&(source, name));
         self.selectors.binary_search_by(order).is_ok()
@@ -148,12 +149,12 @@ impl SeriesSelection {
 
     /// Returns whether reports include this series, like [`Self::has`], but considers only some selectors.
     /// `counts` receives a selector's index and returns whether to consider it.
-    fn includes_filtered(&self, key: &SeriesKey, counts: impl Fn(usize) -> bool) -> bool {
-        is_heartbeat(key) || self.matches_filtered(key, counts)
+    fn includes_with_selector_filter(&self, key: &SeriesKey, counts: impl Fn(usize) -> bool) -> bool {
+        is_heartbeat(key) || self.matches_with_selector_filter(key, counts)
     }
 
-    fn matches_filtered(&self, key: &SeriesKey, counts: impl Fn(usize) -> bool) -> bool {
-        let mut candidates = series_terms(key).flat_map(|term| self.index.lookup(term));
+    fn matches_with_selector_filter(&self, key: &SeriesKey, counts: impl Fn(usize) -> bool) -> bool {
+        let mut candidates = series_index_terms(key).flat_map(|term| self.index.lookup(term));
         candidates.any(|(_, index)| {
             counts(*index) && selects(Rules::OLDEST_WITH_SELECTION, &self.selectors[*index], key)
         })
@@ -181,7 +182,7 @@ impl EarlierSelection<'_> {
     /// Returns whether the earlier selection is known to have included this series.
     #[must_use]
     pub fn has(&self, key: &SeriesKey) -> bool {
-        self.in_force.includes_filtered(key, |index| self.ages[index] >= self.age)
+        self.in_force.includes_with_selector_filter(key, |index| self.ages[index] >= self.age)
     }
 }
 
@@ -213,15 +214,15 @@ impl TermIndex {
 
 /// Returns the keys under which a series is indexed: hashes of its metric name, source and attributes. They
 /// include every index key of any selector that matches the series.
-fn series_terms(key: &SeriesKey) -> impl Iterator<Item = u64> {
-    terms(&key.name, Some(&key.source), key.attributes.iter().chain(&key.resource))
+fn series_index_terms(key: &SeriesKey) -> impl Iterator<Item = u64> {
+    hash_index_terms(&key.name, Some(&key.source), key.attributes.iter().chain(&key.resource))
 }
 
-fn selector_terms(selector: &Selector) -> impl Iterator<Item = u64> {
-    terms(&selector.name, selector.source.as_ref(), selector.attributes.iter())
+fn selector_index_terms(selector: &Selector) -> impl Iterator<Item = u64> {
+    hash_index_terms(&selector.name, selector.source.as_ref(), selector.attributes.iter())
 }
 
-fn terms<'a>(
+fn hash_index_terms<'a>(
     metric: &str,
     source: Option<&SourceId>,
     attributes: impl Iterator<Item = (&'a String, &'a AttributeValue)>,
@@ -269,7 +270,7 @@ mod tests {
 
     use super::{
         AttributeValue, Attributes, Rules, Selector, SeriesKey, SeriesLookup, SeriesSelection, SourceId,
-        selects, series_terms,
+        selects, series_index_terms,
     };
 
     fn attributes() -> impl Strategy<Value = Attributes> {
@@ -316,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lookup_among_many_policy_instances_has_a_single_candidate() {
+    fn looking_up_a_series_among_many_similar_selectors_yields_a_single_candidate() {
         let source = SourceId::new("airflow").expect("a valid name");
         let failed = ("a_state".to_owned(), AttributeValue::Text("failed".to_owned()));
         let of = |dag| {
@@ -342,7 +343,7 @@ mod tests {
             (SeriesLookup::new(Rules::Two, keys.iter().zip(&keys)), SeriesSelection::new(&selectors));
         for (key, selector) in keys.iter().zip(&selectors) {
             assert_eq!(lookup.matching_values(selector).size_hint().1, Some(1));
-            assert_eq!(series_terms(key).flat_map(|term| selection.index.lookup(term)).count(), 1);
+            assert_eq!(series_index_terms(key).flat_map(|term| selection.index.lookup(term)).count(), 1);
         }
     }
 }

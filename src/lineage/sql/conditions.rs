@@ -39,13 +39,13 @@ pub(super) fn matching_rows(
     let TableFactor::Table { name, alias, .. } = table else { return None };
     let name = hash_table_name(name);
     let qualifier =
-        alias.as_ref().map(|alias| NameHash::caseless(&alias.name.value)).or(name.last().copied());
+        alias.as_ref().map(|alias| NameHash::case_insensitive(&alias.name.value)).or(name.last().copied());
     let columns = ColumnResolver { qualifier, has_others };
     Some((name, condition.map(|condition| columns.rows_matching(condition, MAX_DEPTH)).unwrap_or_default()))
 }
 
 /// Returns the first table of a plain `SELECT`, and the rows that the query reads from it.
-pub(super) fn queried_rows(query: &Query) -> Option<(Vec<NameHash>, RowSet)> {
+pub(super) fn queried_table_and_rows(query: &Query) -> Option<(Vec<NameHash>, RowSet)> {
     let SetExpr::Select(select) = &*query.body else { return None };
     selected_rows(select.from.first()?, select.from.len() > 1, select.selection.as_ref())
 }
@@ -137,11 +137,11 @@ impl ColumnResolver {
 
     fn resolve_column(&self, expression: &Expr) -> Option<NameHash> {
         match expression {
-            Expr::Identifier(name) if !self.has_others => Some(NameHash::caseless(&name.value)),
+            Expr::Identifier(name) if !self.has_others => Some(NameHash::case_insensitive(&name.value)),
             Expr::CompoundIdentifier(names) => {
                 let [table, name] = names.last_chunk()?;
-                (self.qualifier == Some(NameHash::caseless(&table.value)))
-                    .then(|| NameHash::caseless(&name.value))
+                (self.qualifier == Some(NameHash::case_insensitive(&table.value)))
+                    .then(|| NameHash::case_insensitive(&name.value))
             }
             _ => None,
         }

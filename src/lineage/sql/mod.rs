@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 
 use self::{
     conditions::{
-        hash_table_name, inserted_rows, matching_rows, partition_rows, queried_rows, selected_rows,
+        hash_table_name, inserted_rows, matching_rows, partition_rows, queried_table_and_rows, selected_rows,
     },
     tokens::keyword,
 };
@@ -77,7 +77,7 @@ impl TableEffect {
         self.is_stepwise |= (earlier, how) != (Append, Append);
         self.write = Some(match (earlier, how) {
             (Unknown, _) | (_, Unknown) => (Unknown, RowSet::default()),
-            (Delete | Replace, Append | Change) => (Replace, before.after_reinsert(rows)),
+            (Delete | Replace, Append | Change) => (Replace, before.with_reinserted_rows(rows)),
             (Append, Delete) => (Replace, before.or(rows)),
             (Append | Change | Delete | Replace, _) => (earlier.max(how), before.or(rows)),
         });
@@ -103,7 +103,7 @@ impl SqlEffects {
     /// or cannot parse the SQL. `datasets` lists the run's data sets, and is used to decide whether names
     /// such as `orders` and `staging.orders` are the same table. Each parse attempt subtracts the SQL's
     /// length from `bytes_left`.
-    pub(crate) fn read(sql: &str, dialect: &str, datasets: &[&str], bytes_left: &mut usize) -> Self {
+    pub(crate) fn parse_sql(sql: &str, dialect: &str, datasets: &[&str], bytes_left: &mut usize) -> Self {
         if sql.len() > MAX_SQL_BYTES || *bytes_left == 0 {
             return Self::default();
         }
@@ -111,13 +111,17 @@ impl SqlEffects {
             datasets.iter().map(|name| tokens::hash_name_parts(name).collect()).collect();
         let mut read_as = |dialect: &dyn Dialect| {
             *bytes_left = bytes_left.saturating_sub(sql.len());
-            Self::read_as(sql, dialect, &datasets)
+            Self::parse_with_dialect(sql, dialect, &datasets)
         };
         let own = dialect_from_str(dialect).and_then(|dialect| read_as(&*dialect));
         own.or_else(|| read_as(&GenericDialect)).unwrap_or_default()
     }
 
-    fn read_as(sql: &str, dialect: &dyn Dialect, datasets: &BTreeSet<Vec<NameHash>>) -> Option<Self> {
+    fn parse_with_dialect(
+        sql: &str,
+        dialect: &dyn Dialect,
+        datasets: &BTreeSet<Vec<NameHash>>,
+    ) -> Option<Self> {
         let tokens = tokens::normalize_tokens(Tokenizer::new(dialect, sql).tokenize().ok()?);
         let mut seen = BTreeSet::new();
         let namesakes =
@@ -173,7 +177,7 @@ impl SqlEffects {
             .map(|(_, effect)| effect)
     }
 
-    pub(crate) fn writes(&self) -> bool {
+    pub(crate) fn has_writes(&self) -> bool {
         self.tables.iter().any(|(_, effect)| effect.write.is_some())
     }
 }
@@ -239,10 +243,10 @@ impl StatementAnalyzer {
             _ => None,
         };
         // The condition narrows only one reference to its table. Any other reference reads all rows.
-        let mut narrowed = query.and_then(|query| queried_rows(query));
+        let mut narrowed = query.and_then(|query| queried_table_and_rows(query));
         for name in tokens::from_clause_names(tokens) {
             let rows = narrowed.take_if(|(own, _)| *own == name).map(|(_, rows)| rows);
-            self.read(name, rows.unwrap_or_default(), locks)?;
+            self.record_table_read(name, rows.unwrap_or_default(), locks)?;
         }
         self.record_writes(&statement)
     }
@@ -262,40 +266,40 @@ impl StatementAnalyzer {
                 let rows = columns
                     .filter_map(|column| hash_table_name(column).pop())
                     .fold(rows, RowSet::without_column);
-                self.write(Write::Change, (name, rows))?;
+                self.record_table_write(Write::Change, (name, rows))?;
             }
             Statement::Delete(delete) => {
                 let (FromTable::WithFromKeyword(from) | FromTable::WithoutKeyword(from)) = &delete.from;
                 let has_others = from.len() > 1 || delete.using.is_some();
                 let rows = selected_rows(from.first()?, has_others, delete.selection.as_ref())?;
-                self.write(Write::Delete, rows)?;
+                self.record_table_write(Write::Delete, rows)?;
             }
             Statement::Merge(merge) => {
                 let (name, rows) = matching_rows(&merge.table, true, Some(&merge.on))?;
                 // Two concurrent merges may both find that a row is missing.
                 if merge.clauses.iter().any(|clause| matches!(clause.action, MergeAction::Insert(_))) {
-                    self.read(name.clone(), rows.clone(), false)?;
+                    self.record_table_read(name.clone(), rows.clone(), false)?;
                 }
-                self.write(Write::Change, (name, rows))?;
+                self.record_table_write(Write::Change, (name, rows))?;
             }
             Statement::Truncate(truncate) => {
                 for table in &truncate.table_names {
                     self.table_state_mut(hash_table_name(&table.name), true)?;
                     let rows = partition_rows(truncate.partitions.as_ref());
-                    self.write(Write::Delete, (hash_table_name(&table.name), rows))?;
+                    self.record_table_write(Write::Delete, (hash_table_name(&table.name), rows))?;
                 }
             }
             Statement::Drop { names, .. } => {
-                names.iter().try_for_each(|name| self.write(Write::Delete, all(name)))?;
+                names.iter().try_for_each(|name| self.record_table_write(Write::Delete, all(name)))?;
             }
             Statement::CreateTable(create) if !create.temporary && !create.if_not_exists => {
-                self.write(Write::Replace, all(&create.name))?;
+                self.record_table_write(Write::Replace, all(&create.name))?;
             }
             Statement::Copy { source: CopySource::Table { table_name, .. }, to: false, .. } => {
-                self.write(Write::Append, all(table_name))?;
+                self.record_table_write(Write::Append, all(table_name))?;
             }
-            Statement::CopyIntoSnowflake { into, .. } => self.write(Write::Append, all(into))?,
-            Statement::AlterTable(alter) => self.write(Write::Unknown, all(&alter.name))?,
+            Statement::CopyIntoSnowflake { into, .. } => self.record_table_write(Write::Append, all(into))?,
+            Statement::AlterTable(alter) => self.record_table_write(Write::Unknown, all(&alter.name))?,
             Statement::Lock(lock) => {
                 use LockTableMode::{AccessExclusive, Exclusive, ShareRowExclusive};
                 let excludes =
@@ -346,22 +350,22 @@ impl StatementAnalyzer {
             None | Some(OnInsert::OnConflict(OnConflict { action: OnConflictAction::DoNothing, .. }))
         );
         if insert.overwrite {
-            self.write(Write::Replace, (hash_table_name(name), rows))
+            self.record_table_write(Write::Replace, (hash_table_name(name), rows))
         } else if only_adds && !insert.replace_into {
-            self.write(Write::Append, (hash_table_name(name), rows.and(inserted_rows(insert))))
+            self.record_table_write(Write::Append, (hash_table_name(name), rows.and(inserted_rows(insert))))
         } else {
             // The updated row may differ from the inserted one in every column except its key.
-            self.write(Write::Change, (hash_table_name(name), rows))
+            self.record_table_write(Write::Change, (hash_table_name(name), rows))
         }
     }
 
-    fn read(&mut self, name: Vec<NameHash>, rows: RowSet, locks: bool) -> Option<()> {
+    fn record_table_read(&mut self, name: Vec<NameHash>, rows: RowSet, locks: bool) -> Option<()> {
         let table = self.table_state_mut(name, locks)?;
         table.read = table.read.take().into_iter().chain([rows]).reduce(RowSet::or);
         Some(())
     }
 
-    fn write(&mut self, how: Write, (name, rows): (Vec<NameHash>, RowSet)) -> Option<()> {
+    fn record_table_write(&mut self, how: Write, (name, rows): (Vec<NameHash>, RowSet)) -> Option<()> {
         let transaction = self.transaction;
         let table = self.table_state_mut(name, false)?;
         table.effect.read.clone_from(&table.read);

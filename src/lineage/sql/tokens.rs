@@ -25,7 +25,7 @@ pub(super) fn keyword(token: &Token) -> Keyword {
 
 /// Returns the hashed parts of a dotted name. BigQuery puts the whole name in one pair of quotes.
 pub(super) fn hash_name_parts(name: &str) -> impl Iterator<Item = NameHash> {
-    name.split('.').map(NameHash::caseless)
+    name.split('.').map(NameHash::case_insensitive)
 }
 
 /// Removes whitespace, and converts the `%s` and `%(name)s` parameters of Python drivers into placeholders.
@@ -121,12 +121,12 @@ pub(super) fn simplify_for_parser(statement: &[Token]) -> Option<Vec<Token>> {
             return None;
         }
     }
-    has_flat_joins(&kept).then_some(kept)
+    are_joins_within_limits(&kept).then_some(kept)
 }
 
 /// Returns whether the number and nesting of joins are within the limits. A join is nested if it starts
 /// before the previous join's condition.
-fn has_flat_joins(tokens: &[Token]) -> bool {
+fn are_joins_within_limits(tokens: &[Token]) -> bool {
     use Keyword as K;
     // Each open join has its parenthesis depth, and whether it needs no condition.
     let mut open: Vec<(i32, bool)> = Vec::new();

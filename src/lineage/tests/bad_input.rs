@@ -6,7 +6,7 @@ use super::{Edit as _, REBUILD, analyze_events, at, decode_events, end, event, h
 use crate::{BadBody, BadEvent, Confidence, Flaw, decode};
 
 #[test]
-fn flawed_runs_are_reported_and_cause_no_observed_race() {
+fn runs_with_inconsistent_events_are_reported_and_cause_no_observed_race() {
     let a = |second| start(second, "a", REBUILD);
     let workflow = |from| [event(from, "START", "w"), event(from + 20, "FAIL", "w")];
     let beside = [a(3_990).task("w", "a", "[]"), end(4_020, "a")];
@@ -102,7 +102,7 @@ fn an_invalid_event_does_not_block_other_events() {
 }
 
 #[test]
-fn no_sql_overflows_the_stack() {
+fn deeply_nested_or_long_sql_does_not_overflow_the_stack() {
     let pieces = [
         "(",
         "1 + ",

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{Edit as _, analyze_events, event, hazard_summary};
 
-pub(super) fn sensor(job: &str, dag: &str, task: &str) -> Value {
+pub(super) fn sensor_event(job: &str, dag: &str, task: &str) -> Value {
     event(0, "START", job).with(
         "run.facets.airflow.task",
         json!({"task_id": job, "external_dag_id": dag, "external_task_id": task}),
@@ -21,12 +21,12 @@ pub(super) fn pool_snapshot(second: u64, pools: &[Value]) -> Value {
 }
 
 #[test]
-fn a_pool_is_stuck_only_when_nothing_in_it_can_end() {
+fn a_pool_is_deadlocked_only_when_none_of_its_tasks_can_finish() {
     let sensors = [
-        sensor("for_a", "a", "t"),
-        sensor("for_b", "b", ""),
-        sensor("x.s", "y", "s"),
-        sensor("y.s", "x", "s"),
+        sensor_event("for_a", "a", "t"),
+        sensor_event("for_b", "b", ""),
+        sensor_event("x.s", "y", "s"),
+        sensor_event("y.s", "x", "s"),
     ];
     let rows: &[(&[Value], &[&str])] = &[
         (&[pool("p", 1, &["for_a"], &["a.t"])], &["p"]),
@@ -61,7 +61,7 @@ fn a_deadlock_is_inferred_when_a_ready_task_starts_as_its_sensor_fails() {
         let task = event(starts, "START", "a.t").within("a");
         assert_eq!(
             hazard_summary(&[
-                sensor("s", "a", "t"),
+                sensor_event("s", "a", "t"),
                 event(60, "FAIL", "s"),
                 event(ready, "START", "a"),
                 task

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::{
     APPEND, Edit as _, READ, REBUILD, analyze_events, at, decode_events, end, event, hazard_summary,
-    live::{sum, values_per_window},
+    live::{sum_of_metric, values_per_window},
     start,
 };
 use crate::{EventInbox, EventTimeError, Flaw, Tracker, Version};
@@ -78,7 +78,7 @@ fn the_two_runs_of_a_spark_statement_are_one_access() {
 }
 
 #[test]
-fn a_silent_run_under_a_failed_ancestor_races_only_if_it_reports_again() {
+fn a_run_whose_ancestor_failed_is_part_of_a_race_only_if_it_sends_another_event() {
     let mut events = vec![
         event(1, "START", "task").task("dag", "task", "[]"),
         event(2, "START", "application").within("task"),
@@ -142,7 +142,7 @@ fn events_that_dbt_sends_on_exit_are_accepted_as_late() {
         window(&Vec::from_iter(has_ended.then(|| end(3_000, "long"))), 3_000);
         let (refused, measured) = window(&model("b", 1_015, "long"), 3_010);
         assert_eq!(
-            (refused.len(), sum(&measured, "writers_at_once")),
+            (refused.len(), sum_of_metric(&measured, "writers_at_once")),
             (2 - expected, expected),
             "{version:?}"
         );

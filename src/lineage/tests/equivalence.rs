@@ -8,13 +8,16 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 use super::{
-    APPEND, Edit as _, READ, REBUILD, TAKE, at, decode_events, end, event,
+    APPEND, Edit as _, READ, READ_THEN_UPDATE, REBUILD, at, decode_events, end, event,
     lost::{LineagePipeline, unknown_dataset_names},
     start,
 };
-use crate::{Confidence, Hazard, HazardKind, examine, offline::examine_with_options, races::RaceSearch};
+use crate::{
+    Confidence, Hazard, HazardKind, examine, offline::examine_with_options, races::RaceSearchOptions,
+};
 
-const SQL: [&str; 7] = [REBUILD, TAKE, APPEND, READ, "", "DELETE FROM t", "UPDATE t SET n = 1 WHERE day = 1"];
+const SAMPLE_STATEMENTS: [&str; 7] =
+    [REBUILD, READ_THEN_UPDATE, APPEND, READ, "", "DELETE FROM t", "UPDATE t SET n = 1 WHERE day = 1"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WorkflowShape {
@@ -80,7 +83,7 @@ impl Workflow {
                     table.with("0.facets.version.datasetVersion", version)
                 };
                 let ends = end(t3, &a).with("outputs", table(name));
-                return vec![(t0, start(t0, &a, TAKE).with("inputs", table("1"))), (t3, ends)];
+                return vec![(t0, start(t0, &a, READ_THEN_UPDATE).with("inputs", table("1"))), (t3, ends)];
             }
             WorkflowShape::Tasks => {
                 vec![
@@ -133,20 +136,21 @@ impl Workflow {
     }
 }
 
-fn workflow() -> impl Strategy<Value = Workflow> {
+fn arbitrary_workflow() -> impl Strategy<Value = Workflow> {
     use WorkflowShape::{
         Dbt, DbtAtEnd, DbtStatements, NamedAtEnd, Plain, Retried, Tasks, Versioned, Wrapped,
     };
     let shapes =
         select(&[Plain, NamedAtEnd, Versioned, Tasks, Retried, Wrapped, Dbt, DbtAtEnd, DbtStatements][..]);
     let endings = select(&[Some("COMPLETE"), Some("COMPLETE"), Some("FAIL"), None][..]);
-    let (sql, delays) = ([select(&SQL[..]), select(&SQL[..])], select(&[0, 0, 9, 40, 590][..]));
+    let (sql, delays) =
+        ([select(&SAMPLE_STATEMENTS[..]), select(&SAMPLE_STATEMENTS[..])], select(&[0, 0, 9, 40, 590][..]));
     (shapes, 0..12_u64, 1..4_u64, sql, endings, delays).prop_map(
         |(shape, begin, length, sql, ending, delay)| Workflow { shape, begin, length, sql, ending, delay },
     )
 }
 
-fn faults() -> impl Strategy<Value = Vec<DeliveryFault>> {
+fn arbitrary_delivery_faults() -> impl Strategy<Value = Vec<DeliveryFault>> {
     let repeated = || (0..8_000_u64).prop_map(DeliveryFault::Repeated);
     let harmless = prop_oneof![4 => Just(DeliveryFault::None), 1 => repeated()];
     let any = prop_oneof![
@@ -158,7 +162,7 @@ fn faults() -> impl Strategy<Value = Vec<DeliveryFault>> {
 /// The kind of a race, and its two runs.
 type RaceIdentity = (HazardKind, BTreeSet<Option<String>>);
 
-fn races(hazards: &[Hazard]) -> BTreeSet<RaceIdentity> {
+fn race_identities(hazards: &[Hazard]) -> BTreeSet<RaceIdentity> {
     hazards
         .iter()
         .map(|it| (it.kind, it.runs.iter().take(2).map(|run| run.run_id.clone()).collect()))
@@ -181,10 +185,10 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
-    fn live_detection_reports_the_same_hazards_or_an_unknown_data_set(
-        workflows in vec(workflow(), 2..5),
+    fn live_detection_finds_the_same_hazards_as_offline_or_marks_the_data_set_as_unknown(
+        workflows in vec(arbitrary_workflow(), 2..5),
         scale in select(&[1_u64, 20, 400, 3_000][..]),
-        faults in faults(),
+        faults in arbitrary_delivery_faults(),
         restart_at in 0..40_usize,
     ) {
         let (mut sent, mut arrivals, mut is_within_limits) = (Vec::new(), Vec::new(), true);
@@ -223,16 +227,16 @@ proptest! {
             replica.inbox.sync_with_tracker(&replica.tracker);
             // A window reports at most eight example hazards.
             prop_assume!(measured.witnesses.len() < 8);
-            let (new, is_unknown) = (races(&measured.witnesses), !unknown_dataset_names(&measured).is_empty());
+            let (new, is_unknown) = (race_identities(&measured.witnesses), !unknown_dataset_names(&measured).is_empty());
             prop_assert!(!is_unknown || !is_within_limits, "unknown at {close} s");
             if !new.is_empty() && !is_unknown {
-                let so_far = examine_with_options(counted.clone(), RaceSearch { least: Confidence::Observed, is_live: true });
-                prop_assert!(new.is_subset(&races(&so_far.hazards)), "{new:?} is a false race at {close} s");
+                let so_far = examine_with_options(counted.clone(), RaceSearchOptions { least: Confidence::Observed, is_live: true });
+                prop_assert!(new.is_subset(&race_identities(&so_far.hazards)), "{new:?} is a false race at {close} s");
             }
             was_unknown |= is_unknown;
             live.extend(new);
         }
-        let offline = races(&examine(decode_events(&sent), Confidence::Observed).hazards);
+        let offline = race_identities(&examine(decode_events(&sent), Confidence::Observed).hazards);
         prop_assert!(was_unknown || offline.is_subset(&live), "{:?} is missed", offline.difference(&live));
     }
 }

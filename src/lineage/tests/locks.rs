@@ -7,7 +7,7 @@ use super::{Edit as _, analyze_events, end, event, hazard_summary};
 
 /// Parses a compact notation into steps one second apart. Run `a` acquires with `a+L`, releases with `a-L`,
 /// reads with `a?x`, writes with `a!x`, starts as a child of `b` with `a<b`, and ends with `a.`.
-pub(super) fn steps(text: &str) -> Vec<Value> {
+pub(super) fn parse_program_steps(text: &str) -> Vec<Value> {
     let step = |(second, word): (u64, &str)| {
         let (run, name) = (&word[..1], &word[2..]);
         let kind = match &word[1..2] {
@@ -47,13 +47,14 @@ fn happens_before_determines_the_hazards() {
         ("a+L a!x b+L b!x b-L", ""),
     ];
     for (text, expected) in rows {
-        assert_eq!(hazard_summary(&steps(text)), expected, "{text}");
+        assert_eq!(hazard_summary(&parse_program_steps(text)), expected, "{text}");
     }
 }
 
 #[test]
-fn the_timeline_shows_the_interleaving() {
-    let hazard = analyze_events(&steps("a+L a?x a-L b+L b!x b-L a+L a!x a-L")).hazards.remove(0);
+fn a_hazards_timeline_shows_how_the_runs_interleaved() {
+    let hazard =
+        analyze_events(&parse_program_steps("a+L a?x a-L b+L b!x b-L a+L a!x a-L")).hazards.remove(0);
     let reported: Vec<_> =
         hazard.timeline.iter().map(|it| format!("{} {}", hazard.runs[it.run].job, it.what)).collect();
     assert_eq!(
@@ -76,6 +77,6 @@ proptest! {
             has_race |= earlier().any(|(it, (_, did))| *did.max(what) == 1 && before[index] & 1 << it == 0);
         }
         let text: Vec<String> = program.iter().map(|(run, what)| words[*what].replace('@', &run.to_string())).collect();
-        prop_assert_eq!(hazard_summary(&steps(&text.join(" "))).contains("unprotected"), has_race);
+        prop_assert_eq!(hazard_summary(&parse_program_steps(&text.join(" "))).contains("unprotected"), has_race);
     }
 }

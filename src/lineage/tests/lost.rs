@@ -3,11 +3,12 @@
 use serde_json::{Value, json};
 
 use super::{
-    APPEND, Edit as _, READ, REBUILD, at, decode_events, end, event, hazard_summary, live::sum, start,
+    APPEND, Edit as _, READ, REBUILD, at, decode_events, end, event, hazard_summary, live::sum_of_metric,
+    start,
 };
 use crate::{
     EventInbox, Flaw, LineageMeasurement, RejectionCause, Tracker, UNKNOWN_METRIC, Version, decode_by,
-    live::MAX_KEPT, rows::NameHash,
+    live::MAX_RETAINED_ITEMS, rows::NameHash,
 };
 
 /// An event buffer and a hazard detector, connected in the same way as in a replica.
@@ -35,7 +36,7 @@ impl LineagePipeline {
         rejected
     }
 
-    fn close(&mut self, second: u64) -> LineageMeasurement {
+    fn close_window(&mut self, second: u64) -> LineageMeasurement {
         let measured = self.tracker.advance(self.inbox.take_before(at(second)), at(second));
         self.inbox.sync_with_tracker(&self.tracker);
         measured
@@ -44,7 +45,7 @@ impl LineagePipeline {
     /// Closes a window, and returns the names of the data sets on which a hazard may have been missed. `*`
     /// means all data sets.
     fn close_and_list_unknown(&mut self, second: u64) -> String {
-        unknown_dataset_names(&self.close(second)).join(" ").replace("shop.public.", "")
+        unknown_dataset_names(&self.close_window(second)).join(" ").replace("shop.public.", "")
     }
 }
 
@@ -87,7 +88,7 @@ fn a_lost_event_makes_only_the_data_sets_of_its_run_unknown() {
 }
 
 #[test]
-fn a_data_set_is_unknown_until_the_run_ends_or_for_an_hour() {
+fn after_a_lost_event_its_data_set_is_unknown_until_the_run_ends_or_an_hour_passes() {
     for has_end in [true, false] {
         let mut replica = LineagePipeline::new();
         replica.post(1, &[start(1, "a", REBUILD).with("eventTime", "")]);
@@ -99,17 +100,17 @@ fn a_data_set_is_unknown_until_the_run_ends_or_for_an_hour() {
 }
 
 #[test]
-fn a_lost_end_causes_no_false_race_and_other_races_still_count() {
+fn a_lost_end_event_causes_no_false_race_and_other_races_still_count() {
     let mut replica = LineagePipeline::new();
     replica.post(1, &[start(1, "a", REBUILD), end(2, "a").with("eventTime", ""), start(5, "b", REBUILD)]);
     replica.post(6, &[with_output_table_u(start(6, "c", "")), with_output_table_u(start(6, "d", ""))]);
-    let measured = replica.close(10);
-    assert_eq!((sum(&measured, "writers_at_once"), measured.flaws.count(Flaw::BadEvent)), (2, 1));
+    let measured = replica.close_window(10);
+    assert_eq!((sum_of_metric(&measured, "writers_at_once"), measured.flaws.count(Flaw::BadEvent)), (2, 1));
     assert_eq!(unknown_dataset_names(&measured), ["shop.public.t"]);
 }
 
 #[test]
-fn a_late_duplicate_marks_no_data_set_as_unknown() {
+fn a_late_duplicate_event_marks_no_data_set_as_unknown() {
     let (mut replica, events) = (LineagePipeline::new(), [start(1, "a", REBUILD), end(2, "a")]);
     for second in [5, 15, 1_000, 80_000] {
         assert_eq!(
@@ -124,7 +125,7 @@ fn a_late_duplicate_marks_no_data_set_as_unknown() {
 }
 
 #[test]
-fn a_lost_step_or_pool_makes_its_resource_unknown() {
+fn a_lost_program_event_or_pool_snapshot_marks_its_resource_as_unknown() {
     let step = |second| event(second, "WRITE", "a").with("resource", "ledger");
     let pools = |second| {
         event(second, "OTHER", "p").with("run.facets.quorate_pools.pools", json!([{"name": "shared"}]))
@@ -145,8 +146,8 @@ fn a_lost_step_or_pool_makes_its_resource_unknown() {
 
 #[test]
 fn a_run_that_overlaps_evicted_runs_makes_its_data_sets_unknown() {
-    let mut ended = vec![decode_events(&[end(5, "x")]).remove(0); MAX_KEPT + 1];
-    ended.iter_mut().enumerate().for_each(|(number, event)| event.run.key = NameHash::of(&number));
+    let mut ended = vec![decode_events(&[end(5, "x")]).remove(0); MAX_RETAINED_ITEMS + 1];
+    ended.iter_mut().enumerate().for_each(|(number, event)| event.run.key = NameHash::hash_value(&number));
     for (ended, expected) in [(&ended[..], "t"), (&ended[1..], "")] {
         let mut replica = LineagePipeline::new();
         replica.tracker.advance([&decode_events(&[event(1, "START", "a")]), ended].concat(), at(10));
@@ -159,12 +160,16 @@ fn a_run_that_overlaps_evicted_runs_makes_its_data_sets_unknown() {
 fn late_start_events_are_held_until_their_end_events_arrive() {
     let mut replica = LineagePipeline::new();
     replica.post(1, &[event(1, "START", "dbt")]);
-    replica.close(90);
+    replica.close_window(90);
     replica.post(99, &[start(10, "model", REBUILD).within("dbt"), start(30, "next", READ).within("dbt")]);
-    assert!(replica.close(90).witnesses.is_empty());
+    assert!(replica.close_window(90).witnesses.is_empty());
     replica.post(101, &[end(20, "model").within("dbt"), start(35, "endless", REBUILD).within("dbt")]);
-    assert!(replica.close(100).witnesses.is_empty());
-    assert_eq!(replica.close(110).witnesses.len(), 1, "no more events came, so two runs are still running");
+    assert!(replica.close_window(100).witnesses.is_empty());
+    assert_eq!(
+        replica.close_window(110).witnesses.len(),
+        1,
+        "no more events came, so two runs are still running"
+    );
 }
 
 #[test]
@@ -179,7 +184,7 @@ fn a_recording_with_arrival_times_accepts_late_dbt_events() {
 }
 
 #[test]
-fn a_request_has_a_limit_on_its_sql() {
+fn the_amount_of_sql_parsed_per_request_is_limited() {
     let sql = format!("{REBUILD} -- {}", "x".repeat(250_000));
     let events = Vec::from_iter((0..7).map(|run| start(1, &run.to_string(), &sql)).chain([end(2, "0")]));
     let causes = |version| {
@@ -190,7 +195,7 @@ fn a_request_has_a_limit_on_its_sql() {
     assert_eq!(causes(Version::Two), []);
     let mut replica = LineagePipeline::new();
     replica.post(2, &events);
-    let measured = replica.close(10);
+    let measured = replica.close_window(10);
     assert_eq!(
         (measured.flaws.count(Flaw::UnreadableSql), unknown_dataset_names(&measured)),
         (0, vec!["shop.public.t"])
@@ -213,9 +218,9 @@ fn a_dbt_model_with_a_lost_statement_is_excluded_from_detection() {
     events[1]["eventTime"] = json!("");
     replica.post(3, &events);
     for second in [10, 20, 30] {
-        let measured = replica.close(second);
+        let measured = replica.close_window(second);
         assert_eq!(
-            (sum(&measured, "writers_at_once"), unknown_dataset_names(&measured)),
+            (sum_of_metric(&measured, "writers_at_once"), unknown_dataset_names(&measured)),
             (0, vec!["shop.public.t"])
         );
     }
@@ -245,13 +250,13 @@ fn a_dbt_command_may_delay_its_own_start_event_until_it_exits() {
     for (ends_at, expected) in [(3_000, (2, 0)), (40, (0, 1))] {
         let mut replica = LineagePipeline::new();
         replica.post(20, &[start(10, "b", REBUILD), end(20, "b")]);
-        replica.close(30);
-        replica.close(2_980);
+        replica.close_window(30);
+        replica.close_window(2_980);
         assert_eq!(replica.post(2_999, &command.clone().map(dbt)), 0);
         assert_eq!(replica.close_and_list_unknown(2_990), "");
         replica.post(3_001, &[dbt(end(ends_at, "dbt"))]);
-        let windows = [3_000, 3_010].map(|second| replica.close(second));
-        let most = |name| windows.iter().map(|measured| sum(measured, name)).max().unwrap_or(0);
+        let windows = [3_000, 3_010].map(|second| replica.close_window(second));
+        let most = |name| windows.iter().map(|measured| sum_of_metric(measured, name)).max().unwrap_or(0);
         assert_eq!(
             (most("writers_at_once"), most("unknown")),
             expected,
@@ -274,13 +279,13 @@ fn missed_events_neither_hide_nor_invent_nor_repeat_a_race() {
             end(2, "d"),
         ],
     );
-    assert_eq!(replica.close(10).witnesses.len(), 1);
+    assert_eq!(replica.close_window(10).witnesses.len(), 1);
     replica.tracker.record_missed_events(at(15));
-    replica.close(20);
+    replica.close_window(20);
     replica.post(25, &[end(25, "model.a"), end(25, "model.b"), end(25, "c")]);
-    let measured = replica.close(30);
+    let measured = replica.close_window(30);
     assert_eq!(
-        (sum(&measured, "writers_at_once"), unknown_dataset_names(&measured)),
+        (sum_of_metric(&measured, "writers_at_once"), unknown_dataset_names(&measured)),
         (0, vec!["shop.public.t"])
     );
     assert_eq!(replica.close_and_list_unknown(40), "");

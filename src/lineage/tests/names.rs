@@ -7,7 +7,7 @@ use crate::{
     Flaw, Gauge, LineageMeasurement, Tracker, Version, copy_gauges_to_spellings, names::canonicalize_name,
 };
 
-const WRITERS: &str = "observed two_writers";
+const TWO_WRITERS_HAZARD: &str = "observed two_writers";
 
 /// Builds a data set from a `NAMESPACE NAME` string.
 fn dataset(spelling: &str) -> Value {
@@ -43,7 +43,7 @@ fn writes_to_different_spellings_of_one_data_set_race() {
         ["hdfs://nn wh/t", "hdfs://nn:8020 /wh/t"],
         ["file:// /wh/t", "file /wh/t"],
     ] {
-        assert_eq!(hazard_summary(&overlapping_writers(pair.map(dataset))), WRITERS, "{pair:?}");
+        assert_eq!(hazard_summary(&overlapping_writers(pair.map(dataset))), TWO_WRITERS_HAZARD, "{pair:?}");
     }
     let table = "hive://meta wh.t";
     assert_eq!(
@@ -51,7 +51,7 @@ fn writes_to_different_spellings_of_one_data_set_race() {
             dataset_with_symlink("s3://lake t-1", table),
             dataset_with_symlink("s3://lake t-2", table)
         ])),
-        WRITERS
+        TWO_WRITERS_HAZARD
     );
 }
 
@@ -86,7 +86,7 @@ fn paths_and_symlinks_neither_invent_nor_hide_a_race() {
     let path = "s3://lake data/env=prod";
     assert_eq!(
         hazard_summary(&overlapping_writers([dataset_with_symlink(path, "hive://meta t"), dataset(path)])),
-        WRITERS
+        TWO_WRITERS_HAZARD
     );
     assert_eq!(
         hazard_summary(&overlapping_writers(
@@ -102,14 +102,14 @@ fn paths_and_symlinks_neither_invent_nor_hide_a_race() {
     assert_eq!(hazard_summary(&overlapping_writers(days.clone())), "");
     assert_eq!(
         hazard_summary(&overlapping_writers([table(), dataset("s3a://lake/warehouse wh.t")])),
-        WRITERS
+        TWO_WRITERS_HAZARD
     );
     let mut events = overlapping_writers(["s3://lake t/day=1", "s3://lake t"].map(dataset)).to_vec();
     events.push(event(9, "COMPLETE", "reader").with("inputs", json!(days)));
-    assert_eq!(hazard_summary(&events), WRITERS, "a linked read changes nothing");
+    assert_eq!(hazard_summary(&events), TWO_WRITERS_HAZARD, "a linked read changes nothing");
     let mut events = overlapping_writers(["s3://lake t/day=1", "s3://lake t/day=2"].map(dataset));
     events[2]["outputs"] = json!([dataset("s3://lake t")]);
-    assert_eq!(hazard_summary(&events), WRITERS);
+    assert_eq!(hazard_summary(&events), TWO_WRITERS_HAZARD);
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn data_set_names_are_unchanged_under_rules_2() {
 }
 
 #[test]
-fn all_four_kinds_of_subset_distinguish_rows() {
+fn every_kind_of_openlineage_subset_condition_can_show_that_rows_are_disjoint() {
     let day = |comparison: &str, day: u8| json!({"comparison": comparison, "left": {"field": "day"}, "right": {"value": day}});
     let both = |operator: &str, left, right| json!({"operator": operator, "left": left, "right": right});
     let location = |path: &str| json!({"locations": [format!("s3://lake/{path}")]});
@@ -133,16 +133,16 @@ fn all_four_kinds_of_subset_distinguish_rows() {
     for (pair, expected) in [
         ([day("EQUAL", 1), json!({"partitions": [{"dimensions": {"day": 2}}]})], ""),
         ([day("EQUAL", 1), location("t/day=2")], ""),
-        ([day("EQUAL", 2), location("t/day=2/hour=3")], WRITERS),
+        ([day("EQUAL", 2), location("t/day=2/hour=3")], TWO_WRITERS_HAZARD),
         ([location("t/2026/03"), location("t/2026/04")], ""),
-        ([location("t/2026"), location("t/2026/04")], WRITERS),
-        ([location("t/*/03"), location("t/2026/04")], WRITERS),
-        ([location("elsewhere/1"), location("t/2")], WRITERS),
+        ([location("t/2026"), location("t/2026/04")], TWO_WRITERS_HAZARD),
+        ([location("t/*/03"), location("t/2026/04")], TWO_WRITERS_HAZARD),
+        ([location("elsewhere/1"), location("t/2")], TWO_WRITERS_HAZARD),
         ([day("LESS_EQUAL_THAN", 2), mirrored.clone()], ""),
-        ([day("EQUAL", 3), mirrored], WRITERS),
+        ([day("EQUAL", 3), mirrored], TWO_WRITERS_HAZARD),
         ([day("EQUAL", 5), both("AND", day("GREATER_THAN", 1), day("LESS_THAN", 5))], ""),
-        ([day("EQUAL", 5), both("OR", day("EQUAL", 1), day("GREATER_EQUAL_THAN", 5))], WRITERS),
-        ([day("EQUAL", 5), day("UNKNOWN", 1)], WRITERS),
+        ([day("EQUAL", 5), both("OR", day("EQUAL", 1), day("GREATER_EQUAL_THAN", 5))], TWO_WRITERS_HAZARD),
+        ([day("EQUAL", 5), day("UNKNOWN", 1)], TWO_WRITERS_HAZARD),
     ] {
         let outputs =
             pair.clone().map(|it| dataset("s3://lake t").with("outputFacets.subset.outputCondition", it));
@@ -156,7 +156,7 @@ fn datasets_with_races(measured: &LineageMeasurement) -> Vec<String> {
 }
 
 #[test]
-fn a_policy_sees_a_race_under_every_name_long_after_the_run_that_linked_them() {
+fn a_race_is_reported_under_every_alias_of_a_data_set_long_after_the_aliases_were_linked() {
     let (mut tracker, table) = (Tracker::default(), "hive://meta:9083 wh.t");
     let read =
         event(1, "COMPLETE", "spark").with("inputs", json!([dataset_with_symlink("s3://lake wh/t", table)]));

@@ -2,10 +2,12 @@
 
 use serde_json::{Value, json};
 
-use super::{APPEND, Edit as _, READ, REBUILD, TAKE, analyze_events, end, event, hazard_summary, start};
+use super::{
+    APPEND, Edit as _, READ, READ_THEN_UPDATE, REBUILD, analyze_events, end, event, hazard_summary, start,
+};
 
-const WRITERS: &str = "observed two_writers";
-const LOST: &str = "observed lost_update";
+const TWO_WRITERS_HAZARD: &str = "observed two_writers";
+const LOST_UPDATE_HAZARD: &str = "observed lost_update";
 
 fn overlapping_runs(a: &str, b: &str) -> [Value; 4] {
     [start(0, "a", a), start(1, "b", b), end(5, "a"), end(6, "b")]
@@ -16,30 +18,30 @@ fn the_sql_determines_whether_an_overlap_is_harmful() {
     let in_place = "UPDATE public.t SET n = n - %(count)s";
     let only_new = "INSERT INTO t SELECT * FROM u WHERE id NOT IN (SELECT id FROM v, \"t\")";
     let merge = "MERGE INTO t USING u ON t.id = u.id WHEN NOT MATCHED THEN INSERT VALUES (u.id)";
-    let locked = &format!("BEGIN; LOCK TABLE t; {TAKE}; COMMIT");
-    let unlocked = &format!("BEGIN; LOCK TABLE t; COMMIT; {TAKE}");
+    let locked = &format!("BEGIN; LOCK TABLE t; {READ_THEN_UPDATE}; COMMIT");
+    let unlocked = &format!("BEGIN; LOCK TABLE t; COMMIT; {READ_THEN_UPDATE}");
     let overwrite = |day| format!("INSERT OVERWRITE TABLE t PARTITION (day = '{day}') SELECT * FROM u");
     let rows: &[(&str, &str, &str)] = &[
         (APPEND, APPEND, ""),
         (APPEND, &format!("INSERT INTO t VALUES (0){}", ", (1)".repeat(5_000)), ""),
         (APPEND, "WITH w AS (SELECT 1) INSERT INTO t SELECT * FROM w; SELECT count(*) FROM t; ANALYZE t", ""),
         (APPEND, &format!("{APPEND}{}", " LEFT JOIN v ON (v.k = u.k) CROSS JOIN w".repeat(16)), ""),
-        (only_new, only_new, WRITERS),
-        (REBUILD, REBUILD, WRITERS),
-        (REBUILD, APPEND, WRITERS),
-        ("TRUNCATE t; COPY t FROM '/f'", APPEND, WRITERS),
+        (only_new, only_new, TWO_WRITERS_HAZARD),
+        (REBUILD, REBUILD, TWO_WRITERS_HAZARD),
+        (REBUILD, APPEND, TWO_WRITERS_HAZARD),
+        ("TRUNCATE t; COPY t FROM '/f'", APPEND, TWO_WRITERS_HAZARD),
         (&overwrite("mon"), &overwrite("tue"), ""),
-        (&overwrite("mon"), &overwrite("mon"), WRITERS),
+        (&overwrite("mon"), &overwrite("mon"), TWO_WRITERS_HAZARD),
         (&overwrite("mon"), "INSERT INTO t (n, day) VALUES (1, 'tue')", ""),
         (&overwrite("mon"), "SELECT * FROM t WHERE day = 'tue'", ""),
-        (&overwrite("mon"), "UPDATE t SET day = 'mon' WHERE day = 'tue'", WRITERS),
-        (TAKE, TAKE, LOST),
-        (TAKE, in_place, LOST),
-        (merge, merge, LOST),
+        (&overwrite("mon"), "UPDATE t SET day = 'mon' WHERE day = 'tue'", TWO_WRITERS_HAZARD),
+        (READ_THEN_UPDATE, READ_THEN_UPDATE, LOST_UPDATE_HAZARD),
+        (READ_THEN_UPDATE, in_place, LOST_UPDATE_HAZARD),
+        (merge, merge, LOST_UPDATE_HAZARD),
         (in_place, in_place, "possible two_writers"),
         (locked, locked, ""),
-        (locked, TAKE, LOST),
-        (unlocked, unlocked, LOST),
+        (locked, READ_THEN_UPDATE, LOST_UPDATE_HAZARD),
+        (unlocked, unlocked, LOST_UPDATE_HAZARD),
         (REBUILD, READ, "observed read_while_written"),
         (&format!("BEGIN; {REBUILD}; COMMIT"), READ, "possible read_while_written"),
         (APPEND, READ, "possible read_while_written"),
@@ -52,14 +54,22 @@ fn the_sql_determines_whether_an_overlap_is_harmful() {
             "{a:.99} beside {b:.99}"
         );
     }
-    assert_eq!(hazard_summary(&[start(0, "a", TAKE), end(5, "a"), start(5, "b", TAKE), end(9, "b")]), "");
+    assert_eq!(
+        hazard_summary(&[
+            start(0, "a", READ_THEN_UPDATE),
+            end(5, "a"),
+            start(5, "b", READ_THEN_UPDATE),
+            end(9, "b")
+        ]),
+        ""
+    );
 }
 
 #[test]
 fn a_task_without_autocommit_is_one_transaction() {
     let reload = "TRUNCATE t; INSERT INTO t SELECT * FROM u";
     for (sql, autocommit, expected) in
-        [(reload, true, WRITERS), (reload, false, ""), (REBUILD, false, WRITERS)]
+        [(reload, true, TWO_WRITERS_HAZARD), (reload, false, ""), (REBUILD, false, TWO_WRITERS_HAZARD)]
     {
         let events = overlapping_runs(sql, sql)
             .map(|event| event.with("run.facets.airflow.task.autocommit", autocommit));
@@ -78,22 +88,22 @@ fn a_staging_table_of_the_same_name_is_another_table() {
 }
 
 #[test]
-fn replacements_race_unless_their_rows_are_certainly_disjoint() {
+fn writes_that_replace_rows_race_unless_their_rows_are_certainly_disjoint() {
     let rows = [
         ("d = '2026-03-01'", "t.d = DATE '2026-03-02'", ""),
-        ("d = '2026-03-01'", "d = '2026-03-01 00:00:00'::timestamp", WRITERS),
+        ("d = '2026-03-01'", "d = '2026-03-01 00:00:00'::timestamp", TWO_WRITERS_HAZARD),
         ("d < '2026-03-02'", "'2026-03-02' <= d", ""),
-        ("d <= '2026-03-02'", "d >= '2026-03-02'", WRITERS),
+        ("d <= '2026-03-02'", "d >= '2026-03-02'", TWO_WRITERS_HAZARD),
         ("k IN (1, 2)", "k BETWEEN 3 AND 9", ""),
-        ("k IN (1, 3)", "k BETWEEN 3 AND 9", WRITERS),
+        ("k IN (1, 3)", "k BETWEEN 3 AND 9", TWO_WRITERS_HAZARD),
         ("k = -1", "k = 1", ""),
-        ("k = 1", "k = '01'", WRITERS),
+        ("k = 1", "k = '01'", TWO_WRITERS_HAZARD),
         ("k = 1 AND j = 1", "k = 1 AND j = 2", ""),
-        ("k = 1 OR j = 1", "k = 2", WRITERS),
-        ("k = 1", "j = 2", WRITERS),
-        ("k = 1", "NOT k = 2", WRITERS),
-        ("k = %s", "k = 2", WRITERS),
-        ("land = 'DE'", "land = 'de'", WRITERS),
+        ("k = 1 OR j = 1", "k = 2", TWO_WRITERS_HAZARD),
+        ("k = 1", "j = 2", TWO_WRITERS_HAZARD),
+        ("k = 1", "NOT k = 2", TWO_WRITERS_HAZARD),
+        ("k = %s", "k = 2", TWO_WRITERS_HAZARD),
+        ("land = 'DE'", "land = 'de'", TWO_WRITERS_HAZARD),
     ];
     for (a, b, expected) in rows {
         let [one, other] = [a, b].map(|rows| format!("DELETE FROM t WHERE {rows}; {APPEND}"));
@@ -105,7 +115,7 @@ fn replacements_race_unless_their_rows_are_certainly_disjoint() {
             json!([{"dimensions": {"day": day}}]),
         )
     };
-    for (day, expected) in [("tue", ""), ("mon", WRITERS)] {
+    for (day, expected) in [("tue", ""), ("mon", TWO_WRITERS_HAZARD)] {
         let [a, b, a_end, b_end] = overlapping_runs("", "");
         assert_eq!(hazard_summary(&[partition(a, "mon"), partition(b, day), a_end, b_end]), expected);
     }
@@ -133,10 +143,16 @@ fn runs_ordered_by_the_task_graph_never_race() {
         (b().within("middle"), ""),
         (b().within("a"), ""),
         (after(json!({"run": {"runId": "w"}})), ""),
-        (after(json!({"run": {"runId": "a"}, "sequence_trigger_rule": "START_TO_START"})), WRITERS),
-        (b().task("w", "b", "['b']"), WRITERS),
-        (b().task("another", "b", "['a']"), WRITERS),
-        (b().task("w", "b", "['a']").with("run.facets.airflow.task.trigger_rule", "one_success"), WRITERS),
+        (
+            after(json!({"run": {"runId": "a"}, "sequence_trigger_rule": "START_TO_START"})),
+            TWO_WRITERS_HAZARD,
+        ),
+        (b().task("w", "b", "['b']"), TWO_WRITERS_HAZARD),
+        (b().task("another", "b", "['a']"), TWO_WRITERS_HAZARD),
+        (
+            b().task("w", "b", "['a']").with("run.facets.airflow.task.trigger_rule", "one_success"),
+            TWO_WRITERS_HAZARD,
+        ),
     ];
     for (b, expected) in rows {
         let middle = event(1, "START", "middle").task("w", "middle", "['a']");
@@ -160,7 +176,9 @@ fn a_change_that_spans_two_tasks_races_though_no_tasks_overlap() {
             end(second + 11, &two),
         ]
     };
-    for (tasks, expected) in [([READ, "UPDATE t SET n = 99"], LOST), (["DELETE FROM t", APPEND], WRITERS)] {
+    for (tasks, expected) in
+        [([READ, "UPDATE t SET n = 99"], LOST_UPDATE_HAZARD), (["DELETE FROM t", APPEND], TWO_WRITERS_HAZARD)]
+    {
         assert!(
             hazard_summary(&[workflow("a", 0, tasks), workflow("b", 2, tasks)].concat())
                 .matches(expected)

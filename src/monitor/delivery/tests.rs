@@ -29,7 +29,7 @@ fn send_point(carried: &mut TestRelayedSources, sender: &'static str, second: u6
 
 /// Returns, for each named source, the period for which a relay's heartbeat confirms delivery, in seconds
 /// before now. An empty name represents all sources that the heartbeat does not list.
-fn confirmed<const N: usize>(
+fn confirmed_periods<const N: usize>(
     delivery: &mut TestDeliveryTracker,
     carried: &mut TestRelayedSources,
     (second, durable): (u64, u64),
@@ -43,12 +43,12 @@ fn confirmed<const N: usize>(
 }
 
 #[test]
-fn a_time_is_delivered_once_every_body_before_it_is_answered() {
+fn delivery_is_confirmed_up_to_a_time_once_the_replica_has_answered_every_earlier_request() {
     let (mut delivery, mut carried) = (TestDeliveryTracker::new(at(100)), TestRelayedSources::default());
     let names = ["quick", "slow"];
     names.into_iter().for_each(|name| send_point(&mut carried, name, 101));
     let mut confirmed = |moment, next: [u64; 2], lost| {
-        confirmed(
+        confirmed_periods(
             &mut delivery,
             &mut carried,
             moment,
@@ -73,17 +73,17 @@ fn a_time_is_delivered_once_every_body_before_it_is_answered() {
 }
 
 #[test]
-fn a_lost_request_restarts_the_period_of_each_source_it_may_have_contained() {
+fn a_lost_request_restarts_the_confirmed_delivery_period_of_each_source_it_may_contain() {
     let (mut delivery, mut carried) = (TestDeliveryTracker::new(at(100)), TestRelayedSources::default());
     let names = ["quiet", "loud"];
     names.into_iter().for_each(|name| send_point(&mut carried, name, 101));
     let senders = names.map(|name| (name, 6, 0));
     carried.record_loss_for_sender(Some(&"loud"), at(108));
-    assert_eq!(confirmed(&mut delivery, &mut carried, (110, 5), senders, names), [(10, 0), (2, 0)]);
+    assert_eq!(confirmed_periods(&mut delivery, &mut carried, (110, 5), senders, names), [(10, 0), (2, 0)]);
     carried.record_loss_for_sender(None, at(111));
-    assert_eq!(confirmed(&mut delivery, &mut carried, (112, 5), senders, names), [(1, 0), (1, 0)]);
+    assert_eq!(confirmed_periods(&mut delivery, &mut carried, (112, 5), senders, names), [(1, 0), (1, 0)]);
     carried.record_loss_for_sources(&SourceId::new("quiet").into_iter().collect(), None, at(114));
-    assert_eq!(confirmed(&mut delivery, &mut carried, (115, 5), senders, names), [(1, 0), (4, 0)]);
+    assert_eq!(confirmed_periods(&mut delivery, &mut carried, (115, 5), senders, names), [(1, 0), (4, 0)]);
 }
 
 #[test]
@@ -91,18 +91,24 @@ fn bodies_queued_before_a_restart_delay_confirmation_of_unlisted_sources() {
     let (mut delivery, mut carried) = (TestDeliveryTracker::new(at(100)), TestRelayedSources::default());
     send_point(&mut carried, "new", 105);
     let mut confirmed = |second, next| {
-        confirmed(&mut delivery, &mut carried, (second, 9), [("new", 10, 0), ("old", next, 0)], ["new", ""])
+        confirmed_periods(
+            &mut delivery,
+            &mut carried,
+            (second, 9),
+            [("new", 10, 0), ("old", next, 0)],
+            ["new", ""],
+        )
     };
     assert_eq!(confirmed(110, 3), [(10, 0), (10, 10)]);
     assert_eq!(confirmed(111, 10), [(11, 0), (11, 0)]);
 }
 
 #[test]
-fn a_relay_confirms_only_as_far_as_it_has_read_its_topic() {
+fn a_relay_confirms_delivery_only_as_far_as_it_has_read_its_kafka_topic() {
     let (mut delivery, mut carried) = (TestDeliveryTracker::new(at(0)), TestRelayedSources::default());
     for (read, now, behind_ms) in [(4, 5, 1_000), (4, 60, 56_000), (61, 61, 0)] {
         carried.record_topic_position(at(read));
-        delivery.note_topic(&carried);
+        delivery.copy_topic_position(&carried);
         assert_eq!(
             delivery.heartbeat("a", at(now), 0, Vec::new(), &mut carried).delivered.until_ms,
             behind_ms
@@ -115,6 +121,6 @@ fn a_suspended_relay_confirms_nothing_from_before_it_resumed() {
     let (mut delivery, mut carried) = (TestDeliveryTracker::new(at(100)), TestRelayedSources::default());
     send_point(&mut carried, "engine", 101);
     let mut confirmed =
-        |second| confirmed(&mut delivery, &mut carried, (second, 5), [("engine", 6, 0)], ["engine"]);
+        |second| confirmed_periods(&mut delivery, &mut carried, (second, 5), [("engine", 6, 0)], ["engine"]);
     assert_eq!([105, 130, 131].map(&mut confirmed), [[(5, 0)], [(0, 0)], [(1, 0)]]);
 }

@@ -80,7 +80,7 @@ impl DroppedSamples {
         self.with_state(|known| std::mem::take(&mut known.spans))
     }
 
-    pub(crate) fn add_unread(
+    pub(crate) fn record_undecoded_request(
         &self,
         sources: BTreeSet<SourceId>,
         loss: LossCause,
@@ -95,7 +95,7 @@ impl DroppedSamples {
         });
     }
 
-    pub(crate) fn take_unread(&self) -> BTreeMap<(SourceId, LossCause), LossRange> {
+    pub(crate) fn take_undecoded_losses(&self) -> BTreeMap<(SourceId, LossCause), LossRange> {
         self.with_state(|known| std::mem::take(&mut known.unread))
     }
 

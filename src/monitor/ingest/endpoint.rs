@@ -134,14 +134,14 @@ fn build_router(endpoint: IngestEndpoint) -> Router {
                                by: Extensions,
                                body: Body| {
             let client = client_of(&headers, &by);
-            let refused = LossGuard::new(|| endpoint.note_refused(protocol, &client, by.get()));
+            let refused = LossGuard::new(|| endpoint.record_refused_request(protocol, &client, by.get()));
             let mut answer = endpoint.handle_request(protocol, &headers, &by, &client, body).await;
             match &mut answer {
                 IngestResponse::Accepted(..) | IngestResponse::Events(_) | IngestResponse::Overloaded(_) => {
                     refused.disarm();
                 }
                 IngestResponse::Refused { why, .. } => {
-                    if endpoint.loses_events(protocol, &client, by.get()) {
+                    if endpoint.is_lineage_event_loss(protocol, &client, by.get()) {
                         lineage::explain_unreadable(why);
                     }
                     drop(refused);
@@ -343,7 +343,7 @@ impl IngestEndpoint {
             return self.ingest_events(batch, client, tenant);
         }
         if batch.has_unattributed_loss() {
-            self.monitor.note_unread(client, tenant, LossCause::InvalidPoint, self.monitor.now());
+            self.monitor.record_unread_request(client, tenant, LossCause::InvalidPoint, self.monitor.now());
         }
         let as_decoded = IngestOutcome::as_decoded(&batch);
         let over_quota = batch.over_quota(&self.monitor.counters().over_quota());
@@ -372,7 +372,8 @@ impl IngestEndpoint {
     ) -> IngestResponse {
         if !self.monitor.rules().accepts_lineage() {
             let why = "ingesting OpenLineage events needs rules 2, and this cluster has rules 1: see \
-                 docs/upgrade.md".to_owned();
+                 docs/upgrade.md"
+                .to_owned();
             return IngestResponse::Refused {
                 form: Some(BodyFormat::Lineage),
                 status: StatusCode::UNPROCESSABLE_ENTITY,
@@ -403,38 +404,43 @@ impl IngestEndpoint {
     ) -> IngestResponse {
         let now = self.monitor.now();
         if form == BodyFormat::Lineage {
-            if self.loses_events(IngestProtocol::Lineage, client, tenant) {
-                self.monitor.lineage.note_unreadable(now);
+            if self.is_lineage_event_loss(IngestProtocol::Lineage, client, tenant) {
+                self.monitor.lineage.record_unreadable_request(now);
             } else if lineage::may_hold_events(IngestProtocol::Lineage, tenant) {
-                self.monitor.lineage.note_overload(now);
+                self.monitor.lineage.record_overload(now);
             }
         } else if !self.monitor.rules().reports_name_missed_sources()
             || tenant.is_some() && !client.is_relay()
         {
-            self.monitor.note_missed(tenant, now.minus(UNREAD_SAMPLE_AGE), now);
+            self.monitor.record_missed_samples(tenant, now.minus(UNREAD_SAMPLE_AGE), now);
         } else {
-            self.monitor.note_unread(client, tenant, LossCause::Overloaded, now.minus(UNREAD_SAMPLE_AGE));
+            self.monitor.record_unread_request(
+                client,
+                tenant,
+                LossCause::Overloaded,
+                now.minus(UNREAD_SAMPLE_AGE),
+            );
         }
         IngestResponse::Overloaded(form)
     }
 
     /// Marks the sources that a rejected or abandoned body may contain as incomplete.
-    fn note_refused(
+    fn record_refused_request(
         &self,
         protocol: IngestProtocol,
         client: &RequestOrigin,
         tenant: Option<&AllowedSources>,
     ) {
         if protocol != IngestProtocol::Lineage {
-            self.monitor.note_unread(client, tenant, LossCause::RefusedBody, self.monitor.now());
-        } else if self.loses_events(protocol, client, tenant) {
-            self.monitor.lineage.note_unreadable(self.monitor.now());
+            self.monitor.record_unread_request(client, tenant, LossCause::RefusedBody, self.monitor.now());
+        } else if self.is_lineage_event_loss(protocol, client, tenant) {
+            self.monitor.lineage.record_unreadable_request(self.monitor.now());
         }
     }
 
     /// Returns whether refusing a request must be recorded as a loss of lineage events. This is never the
     /// case for a relay, which reports its own losses in its heartbeats.
-    fn loses_events(
+    fn is_lineage_event_loss(
         &self,
         protocol: IngestProtocol,
         client: &RequestOrigin,

@@ -50,9 +50,11 @@ impl IngestProtocol {
     pub fn form(self, content_type: Option<&str>) -> Result<BodyFormat, DecodeError> {
         match self {
             Self::Otlp => OtlpFormat::of_content_type(content_type).map(BodyFormat::Otlp),
-            Self::RemoteWrite => remote_write::check_type(content_type).map(|()| BodyFormat::RemoteWrite),
-            Self::Samples => plain_json::check_type(content_type).map(|()| BodyFormat::Samples),
-            Self::Lineage => plain_json::check_type(content_type).map(|()| BodyFormat::Lineage),
+            Self::RemoteWrite => {
+                remote_write::check_content_type(content_type).map(|()| BodyFormat::RemoteWrite)
+            }
+            Self::Samples => plain_json::check_content_type(content_type).map(|()| BodyFormat::Samples),
+            Self::Lineage => plain_json::check_content_type(content_type).map(|()| BodyFormat::Lineage),
         }
     }
 }

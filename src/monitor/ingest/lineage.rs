@@ -46,7 +46,7 @@ pub fn source() -> SourceId {
     SourceId::new(LINEAGE_SOURCE).expect("it is a valid name")
 }
 
-const fn version(rules: Rules) -> Version {
+const fn lineage_rules_version(rules: Rules) -> Version {
     if rules.joins_lineage_names_and_runs() { Version::Three } else { Version::Two }
 }
 
@@ -58,8 +58,8 @@ pub(crate) fn decode(
     rules: Rules,
 ) -> Result<Batch, DecodeError> {
     let plain = decompress(body, Encoding::of_header(content_encoding)?, most)?;
-    let events =
-        quorate_lineage::decode_by(&plain, version(rules)).map_err(|error| malformed_body_error(&error))?;
+    let events = quorate_lineage::decode_by(&plain, lineage_rules_version(rules))
+        .map_err(|error| malformed_body_error(&error))?;
     let mut batch = Batch::default();
     if let [Err(rejection)] = &events[..] {
         batch.invalid_event = Some(rejection.cause.to_string());
@@ -127,12 +127,12 @@ impl EventsOutcome {
 /// A replica's lineage state: pending events and their analysis. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Lineage {
-    arrivals: Arc<Mutex<Arrivals>>,
+    arrivals: Arc<Mutex<IncomingEvents>>,
     analysis: Arc<Mutex<Analysis>>,
 }
 
 #[derive(Debug, Default, BorshSerialize, BorshDeserialize)]
-struct Arrivals {
+struct IncomingEvents {
     inbox: EventInbox,
     /// The last time at which the replica could not receive lineage events. Those events count as lost,
     /// unless a relay delivers them later.
@@ -177,7 +177,7 @@ impl Lineage {
     pub fn restore(bytes: &[u8], now: UnixMillis) -> Option<Self> {
         let (digest, state) = bytes.strip_prefix(MAGIC)?.split_first_chunk()?;
         let mut state = (Digest::of(state).as_bytes() == digest).then_some(state)?;
-        let (saved, mut analysis, mut arrivals): (SavePoint, Analysis, Arrivals) =
+        let (saved, mut analysis, mut arrivals): (SavePoint, Analysis, IncomingEvents) =
             BorshDeserialize::deserialize(&mut state).ok()?;
         let (history, seen) = (!state.is_empty()).then(|| borsh::from_slice(state)).transpose().ok()?.unzip();
         analysis.tracker.restore_history(history);
@@ -214,7 +214,7 @@ impl Lineage {
     /// Switches to the rules version of a new monitor.
     pub(crate) fn use_rules(&self, rules: Rules) {
         let tracker = &mut lock(&self.analysis).tracker;
-        tracker.use_rules(version(rules));
+        tracker.use_rules(lineage_rules_version(rules));
         lock(&self.arrivals).inbox.sync_with_tracker(tracker);
     }
 
@@ -232,7 +232,7 @@ impl Lineage {
         // Add the newest events first, because a run's on-time end event accounts for its older events.
         batch.events.sort_by_key(|event| Reverse(event.at()));
         for event in std::mem::take(&mut batch.events) {
-            if version(rules) >= Version::Three && inbox.check_time(&event, now).is_some() {
+            if lineage_rules_version(rules) >= Version::Three && inbox.check_time(&event, now).is_some() {
                 losses.add(&event);
             }
             let Err(why) = inbox.add(event, now) else { continue };
@@ -251,12 +251,12 @@ impl Lineage {
     }
 
     /// Records the loss of a request that could not be read. Requires rules version 3.
-    pub(crate) fn note_unreadable(&self, now: UnixMillis) {
+    pub(crate) fn record_unreadable_request(&self, now: UnixMillis) {
         // A placeholder is never rejected as late or early, and at most one is stored per second.
         let _ = lock(&self.arrivals).inbox.add(LineageEvent::gap(), now);
     }
 
-    pub(crate) fn note_overload(&self, now: UnixMillis) {
+    pub(crate) fn record_overload(&self, now: UnixMillis) {
         lock(&self.arrivals).last_unavailable_at = Some(now);
     }
 
@@ -275,7 +275,7 @@ impl Lineage {
         let mut analysis = lock(&self.analysis);
         let mut arrivals = lock(&self.arrivals);
         let events = arrivals.inbox.take_before(close.minus(LAG));
-        let is_behind = analysis.note_losses(
+        let is_behind = analysis.record_lost_events(
             &mut arrivals.last_unavailable_at,
             origins.with(|it| it.confirmed_period(&source())),
             close,
@@ -287,7 +287,7 @@ impl Lineage {
         }
         lock(&self.arrivals).inbox.sync_with_tracker(&analysis.tracker);
         if let Some(selection) =
-            monitor.selection(window).filter(|_| version(monitor.rules()) >= Version::Three)
+            monitor.selection(window).filter(|_| lineage_rules_version(monitor.rules()) >= Version::Three)
         {
             let of_lineage =
                 selection.selectors().iter().filter(|selector| selector.name.starts_with("lineage."));
@@ -303,10 +303,10 @@ impl Lineage {
         if is_partial {
             // Under rules version 3, a confirmed race still counts, unless a relay is lagging: it may hold
             // the end event of any run.
-            let keeps_races = !is_behind && version(monitor.rules()) >= Version::Three;
+            let keeps_races = !is_behind && lineage_rules_version(monitor.rules()) >= Version::Three;
             measured.gauges.retain(|gauge| keeps_races && is_race(gauge));
             for gauge in &measured.gauges {
-                monitor.note_lower_bound(gauge_series_key(gauge.name, gauge.attributes.clone()));
+                monitor.mark_as_lower_bound(gauge_series_key(gauge.name, gauge.attributes.clone()));
             }
         }
         for hazard in &measured.witnesses {
@@ -318,7 +318,7 @@ impl Lineage {
             attributes: Vec::new(),
             value: is_partial.into(),
         });
-        analysis.mark_unknown(&measured.gauges, monitor);
+        analysis.mark_uncertain_gauges(&measured.gauges, monitor);
         monitor.reserve_partition(&source());
         monitor.ingest(&gauges_to_batch(measured.gauges, start), close);
         is_partial
@@ -328,7 +328,7 @@ impl Lineage {
 impl Analysis {
     /// Notifies the hazard tracker of periods in which lineage events were lost. Returns whether more events
     /// for the closing window may still be in flight.
-    fn note_losses(
+    fn record_lost_events(
         &mut self,
         turned_away_at: &mut Option<UnixMillis>,
         delivered: Option<(UnixMillis, UnixMillis)>,
@@ -351,11 +351,11 @@ impl Analysis {
 
     /// Marks the gauges of data sets on which a race may have been missed as lower bounds, and logs the newly
     /// affected data sets.
-    fn mark_unknown(&mut self, gauges: &[Gauge], monitor: &mut Monitor) {
+    fn mark_uncertain_gauges(&mut self, gauges: &[Gauge], monitor: &mut Monitor) {
         let flags = gauges.iter().filter(|gauge| gauge.name == UNKNOWN_METRIC && gauge.value > 0);
         let unknown: BTreeSet<_> = flags.map(|gauge| gauge.attributes.clone()).collect();
         for gauge in gauges.iter().filter(|it| unknown.contains(&it.attributes)) {
-            monitor.note_lower_bound(gauge_series_key(gauge.name, gauge.attributes.clone()));
+            monitor.mark_as_lower_bound(gauge_series_key(gauge.name, gauge.attributes.clone()));
         }
         if let Some(first) = unknown.difference(&self.unknown).next() {
             let example = Vec::from_iter(first.iter().map(|(key, value)| format!("{key}={value}"))).join(" ");
@@ -378,7 +378,9 @@ impl Analysis {
                 "lineage events may be missing; this replica reports only confirmed races until every \
                      workflow run in progress has ended or sent another event"
             ),
-            (true, false) => tracing::info!(target: LOG_TARGET, "lineage events are no longer missing; this replica reports all races again"),
+            (true, false) => {
+                tracing::info!(target: LOG_TARGET, "lineage events are no longer missing; this replica reports all races again");
+            }
             (false, false) | (true, true) => {}
         }
         (self.flaws, self.was_partial) = (flaws, is_partial);

@@ -21,7 +21,7 @@ use quorate_types::SourceId;
 
 const LOG_TARGET: &str = "quorate::monitor::origins";
 
-const FILE: &str = "origins";
+const ORIGINS_FILE_NAME: &str = "origins";
 
 /// The minimum interval between writes, so that a flood of new clients cannot keep the disk busy.
 const MIN_SAVE_INTERVAL: Duration = Duration::from_millis(100);
@@ -39,7 +39,7 @@ impl SharedOrigins {
     /// empty record if none was saved.
     #[must_use]
     pub fn load(directory: &Path) -> Self {
-        let path = directory.join(FILE);
+        let path = directory.join(ORIGINS_FILE_NAME);
         let restore =
             |bytes: Vec<u8>| Origins::restore(&bytes).ok_or_else(|| io::ErrorKind::InvalidData.into());
         let origins = fs::read(&path).and_then(restore).unwrap_or_else(|error: io::Error| {
@@ -70,7 +70,7 @@ impl SharedOrigins {
 
     /// Saves the shared [`Origins`] to `directory` whenever it changes, until the future is dropped.
     pub async fn keep_saved(self, directory: PathBuf) {
-        let (path, mut has_failed) = (directory.join(FILE), false);
+        let (path, mut has_failed) = (directory.join(ORIGINS_FILE_NAME), false);
         loop {
             if !has_failed {
                 self.0.1.notified().await;

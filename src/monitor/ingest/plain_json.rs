@@ -43,13 +43,13 @@ const MAX_COLONS: usize = 10 * MAX_POINTS;
 const MAX_ERROR_CHARACTERS: usize = 240;
 
 const MEDIA_TYPE: &str = "application/json";
-const EXPECTED: &str = "a list of samples in JSON";
+const EXPECTED_BODY_DESCRIPTION: &str = "a list of samples in JSON";
 
 /// The factor that converts a sample's time in milliseconds to a data point's time in nanoseconds.
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// Checks that a `Content-Type` is JSON, ignoring case and parameters.
-pub(crate) fn check_type(content_type: Option<&str>) -> Result<(), DecodeError> {
+pub(crate) fn check_content_type(content_type: Option<&str>) -> Result<(), DecodeError> {
     let given = content_type.unwrap_or_default();
     let media_type = given.split(';').next().unwrap_or_default().trim();
     if media_type.eq_ignore_ascii_case(MEDIA_TYPE) {
@@ -62,7 +62,7 @@ pub(crate) fn check_type(content_type: Option<&str>) -> Result<(), DecodeError> 
 /// Decodes a body that is at most `most` bytes after decompression.
 pub(crate) fn decode(body: &[u8], content_encoding: Option<&str>, most: usize) -> Result<Batch, DecodeError> {
     let plain = decompress(body, Encoding::of_header(content_encoding)?, most)?;
-    let malformed = |why: String| DecodeError::Malformed { expected: EXPECTED, why };
+    let malformed = |why: String| DecodeError::Malformed { expected: EXPECTED_BODY_DESCRIPTION, why };
     if plain.iter().filter(|byte| **byte == b':').count() > MAX_COLONS {
         return Err(malformed(format!(
             "it has more than {MAX_COLONS} object members; split it into smaller requests"
@@ -72,7 +72,7 @@ pub(crate) fn decode(body: &[u8], content_encoding: Option<&str>, most: usize) -
     let Object(request) = serde_json::from_str::<Object<SampleBatch>>(&text)
         .map_err(|error| malformed(describe_json_error(&error)))?;
     let mut assembler = Assembler::for_text(text.len(), matches!(text, Cow::Owned(_)));
-    request.read(&mut assembler);
+    request.add_to_batch(&mut assembler);
     Ok(assembler.finish())
 }
 
@@ -129,7 +129,7 @@ impl PlainSampleKind {
 }
 
 impl SampleBatch {
-    fn read<'a>(&'a self, into: &mut Assembler<'a>) {
+    fn add_to_batch<'a>(&'a self, into: &mut Assembler<'a>) {
         into.begin_attributes();
         into.add_attribute(SERVICE_NAME, &DecodedAttribute::Text(self.source.as_str()));
         into.end_resource();
@@ -140,7 +140,7 @@ impl SampleBatch {
                 into.mark_invalid_attribute();
             }
             for (name, value) in &sample.attributes.entries {
-                into.add_attribute(name, &value.read());
+                into.add_attribute(name, &value.to_attribute());
             }
             let nanos = |whole: &JsonTimestamp| whole.0.saturating_mul(NANOS_PER_MILLI);
             let start = sample.start_ms.as_ref().map_or(0, nanos);
@@ -339,7 +339,7 @@ enum PlainAttributeValue {
 }
 
 impl PlainAttributeValue {
-    fn read(&self) -> DecodedAttribute<'_> {
+    fn to_attribute(&self) -> DecodedAttribute<'_> {
         match self {
             Self::Text(text) => DecodedAttribute::Text(text),
             Self::Bool(truth) => DecodedAttribute::Bool(*truth),

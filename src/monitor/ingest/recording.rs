@@ -23,7 +23,7 @@ use crate::{body::MAX_BODY_BYTES, otlp::METRICS_PATHS};
 const FORMAT: &str = "quorate-otlp-recording/1";
 
 /// The first byte of every gzip stream.
-const GZIP: u8 = 0x1f;
+const GZIP_MAGIC_BYTE: u8 = 0x1f;
 
 /// The maximum length in bytes of a line in a packed recording or an index.
 const MAX_LINE_BYTES: u64 = 64 * 1024;
@@ -128,7 +128,7 @@ fn read_directory(directory: &Path) -> Result<Vec<RecordedRequest>, RecordingErr
     let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
     let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
     let request = |(number, line): (usize, &str)| {
-        let at_line = |why: String| malformed(&index, format!("line {}: {why}", number + 1));
+        let at_line = |why: String| malformed_error(&index, format!("line {}: {why}", number + 1));
         let line: RecordingEntry = serde_json::from_str(line).map_err(|error| at_line(error.to_string()))?;
         let name = line.file.clone().ok_or_else(|| at_line("`file` is missing".to_owned()))?;
         if name.contains(['/', '\\']) || name == ".." {
@@ -151,11 +151,11 @@ fn read_packed(path: &Path) -> Result<Vec<RecordedRequest>, RecordingError> {
 /// # Errors
 /// Returns [`RecordingError`] if the input is unreadable or malformed.
 pub fn parse(path: &Path, mut packed: impl BufRead) -> Result<Vec<RecordedRequest>, RecordingError> {
-    let refused = |why: &str| malformed(path, why.to_owned());
+    let refused = |why: &str| malformed_error(path, why.to_owned());
     let first = packed.fill_buf().map_err(file_error(path))?.first().copied();
     let mut reader: Box<dyn BufRead + '_> = match first {
         None => return Err(refused("the file is empty")),
-        Some(GZIP) => Box::new(BufReader::new(MultiGzDecoder::new(packed))),
+        Some(GZIP_MAGIC_BYTE) => Box::new(BufReader::new(MultiGzDecoder::new(packed))),
         Some(b'{') => Box::new(packed),
         // The user probably passed the wrong file, so list the accepted inputs.
         Some(_) => return Err(refused("it is neither a packed recording nor a directory with index.jsonl")),
@@ -167,7 +167,8 @@ pub fn parse(path: &Path, mut packed: impl BufRead) -> Result<Vec<RecordedReques
     }
     let mut requests = Vec::new();
     while let Some(line) = read_line(&mut reader, path)? {
-        let at_request = |why: String| malformed(path, format!("request {}: {why}", requests.len() + 1));
+        let at_request =
+            |why: String| malformed_error(path, format!("request {}: {why}", requests.len() + 1));
         let line: RecordingEntry =
             serde_json::from_slice(&line).map_err(|error| at_request(error.to_string()))?;
         if line.bytes > MAX_BODY_BYTES {
@@ -191,7 +192,7 @@ fn read_line(reader: &mut impl BufRead, path: &Path) -> Result<Option<Vec<u8>>, 
     let mut line = Vec::new();
     let read = reader.take(MAX_LINE_BYTES).read_until(b'\n', &mut line).map_err(|error| {
         if error.kind() == ErrorKind::UnexpectedEof {
-            malformed(path, TRUNCATED.to_owned())
+            malformed_error(path, TRUNCATED.to_owned())
         } else {
             RecordingError::File { path: path.to_owned(), source: error }
         }
@@ -199,7 +200,7 @@ fn read_line(reader: &mut impl BufRead, path: &Path) -> Result<Option<Vec<u8>>, 
     match line.pop() {
         None => Ok(None),
         Some(b'\n') => Ok(Some(line)),
-        Some(_) => Err(malformed(
+        Some(_) => Err(malformed_error(
             path,
             format!("no newline found after {read} bytes; the line is truncated or too long"),
         )),
@@ -237,7 +238,7 @@ fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> RecordingError + us
     move |source| RecordingError::File { path, source }
 }
 
-fn malformed(path: &Path, why: String) -> RecordingError {
+fn malformed_error(path: &Path, why: String) -> RecordingError {
     RecordingError::Malformed { path: path.to_owned(), why }
 }
 

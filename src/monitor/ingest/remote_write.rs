@@ -58,20 +58,21 @@ const STALE_MARKER_BITS: u64 = 0x7ff0_0000_0000_0002;
 
 const MEDIA_TYPE: &str = "application/x-protobuf";
 /// The version 1 message name, which newer clients send in the `proto` parameter of `Content-Type`.
-const MESSAGE: &str = "prometheus.WriteRequest";
-const EXPECTED: &str = "a prometheus.WriteRequest of remote write 1.0";
+const V1_MESSAGE_NAME: &str = "prometheus.WriteRequest";
+const EXPECTED_BODY_DESCRIPTION: &str = "a prometheus.WriteRequest of remote write 1.0";
 
 /// The factor that converts a sample's time in milliseconds to a data point's time in nanoseconds.
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// Checks that a `Content-Type` denotes remote write 1.0. The media type is case-insensitive.
-pub(crate) fn check_type(content_type: Option<&str>) -> Result<(), DecodeError> {
+pub(crate) fn check_content_type(content_type: Option<&str>) -> Result<(), DecodeError> {
     let given = content_type.unwrap_or_default();
     let mut parts = given.split(';').map(str::trim);
     let is_protobuf = parts.next().is_some_and(|media_type| media_type.eq_ignore_ascii_case(MEDIA_TYPE));
     let mut named = parts.filter_map(|parameter| parameter.split_once('='));
-    let is_other =
-        named.any(|(name, value)| name.eq_ignore_ascii_case("proto") && value.trim_matches('"') != MESSAGE);
+    let is_other = named.any(|(name, value)| {
+        name.eq_ignore_ascii_case("proto") && value.trim_matches('"') != V1_MESSAGE_NAME
+    });
     if is_protobuf && !is_other {
         Ok(())
     } else {
@@ -108,7 +109,7 @@ pub(crate) fn decode(
         return Err(DecodeError::unsupported_encoding(given, "snappy, the block format"));
     }
     let plain = decompress_snappy(body, most)?;
-    let mut assembler = Assembler::for_body(plain.len());
+    let mut assembler = Assembler::for_body_size(plain.len());
     let mut reader = WriteRequestReader {
         into: &mut assembler,
         source: None,
@@ -117,7 +118,10 @@ pub(crate) fn decode(
         labels: SeriesLabels::default(),
     };
     let read = reader.read_request(PositionedMessage { fields: FieldReader(&plain), end: plain.len() });
-    read.map_err(|error| DecodeError::Malformed { expected: EXPECTED, why: error.to_string() })?;
+    read.map_err(|error| DecodeError::Malformed {
+        expected: EXPECTED_BODY_DESCRIPTION,
+        why: error.to_string(),
+    })?;
     Ok(assembler.finish())
 }
 
@@ -272,7 +276,7 @@ impl<'a> WriteRequestReader<'_, 'a> {
             // The name suffix distinguishes the counters of these types from a summary's quantiles.
             Some("histogram" | "summary") => has_counter_suffix(name),
             Some(_) | None => self.declared_types.get(name).copied().unwrap_or_else(|| {
-                types.is_counter(name, policies_decide && hints.overrides_name(job, name))
+                types.is_counter(name, policies_decide && hints.overrides_type_from_name(job, name))
             }),
         }
     }

@@ -344,7 +344,7 @@ impl MonitorTask {
                 message = self.messages.recv() => Some(message),
                 _ = ticks.tick() => None,
             };
-            self.monitor.note_running((self.clock)());
+            self.monitor.record_process_running((self.clock)());
             let message = match message {
                 Some(Some(message)) => message,
                 Some(None) => return,
@@ -364,7 +364,7 @@ impl MonitorTask {
                 }
                 MonitorRequest::Close { window, reply } => {
                     let closed = self.close(window);
-                    self.publish();
+                    self.publish_statistics();
                     let _ = reply.send(closed);
                 }
             }
@@ -372,13 +372,14 @@ impl MonitorTask {
     }
 
     fn close(&mut self, window: WindowIndex) -> Result<WindowResult, AlreadyClosed> {
-        self.origins.with(|origins| self.monitor.note_relays(window, origins, (self.clock)()));
+        self.origins
+            .with(|origins| self.monitor.record_unconfirmed_deliveries(window, origins, (self.clock)()));
         let is_partial = self.lineage.add_gauges_to_window(&mut self.monitor, window, &self.origins);
         // Mark lineage as incomplete only if a policy names it, because the mark also affects every policy
         // that names no source.
         if is_partial && self.named_sources.borrow().contains(&lineage::source()) {
             let start = window.start(self.monitor.window());
-            self.monitor.note_loss(&lineage::source(), LossCause::MissingEvents, start, start);
+            self.monitor.record_loss(&lineage::source(), LossCause::MissingEvents, start, start);
         }
         self.monitor.close(window)
     }
@@ -406,8 +407,8 @@ impl MonitorTask {
     }
 
     fn apply_recorded_losses(&mut self) {
-        for ((source, loss), (from, to)) in self.dropped.take_unread() {
-            self.monitor.note_undated_loss(&source, loss, from, to);
+        for ((source, loss), (from, to)) in self.dropped.take_undecoded_losses() {
+            self.monitor.record_undated_loss(&source, loss, from, to);
         }
         let newest = self.monitor.latest_accepted_timestamp((self.clock)());
         for (whose, (from, to)) in self.dropped.take() {
@@ -418,17 +419,17 @@ impl MonitorTask {
             }
             let to = to.min(newest);
             match whose {
-                AffectedSources::AnySource => self.monitor.note_gap(from, to),
+                AffectedSources::AnySource => self.monitor.record_overload(from, to),
                 AffectedSources::Source(source) => {
                     self.reserve_quota(&source);
-                    self.monitor.note_source_gap(&source, from, to);
+                    self.monitor.record_source_overload(&source, from, to);
                 }
-                AffectedSources::UnreservedSources => self.monitor.note_shared_partition_gap(from, to),
+                AffectedSources::UnreservedSources => self.monitor.record_shared_partition_overload(from, to),
             }
         }
     }
 
-    fn publish(&mut self) {
+    fn publish_statistics(&mut self) {
         self.counters.series.store(self.monitor.series_count() as u64, Relaxed);
         self.counters.streams.store(self.monitor.stream_count() as u64, Relaxed);
         let tally = self.monitor.sources().clone();
@@ -586,7 +587,7 @@ impl MonitorHandle {
 
     /// Records that samples with times from `from` to `to` may have been missed. This applies to the sources
     /// in `client`, or to all sources if it is `None`.
-    pub fn note_missed(&self, client: Option<&AllowedSources>, from: UnixMillis, to: UnixMillis) {
+    pub fn record_missed_samples(&self, client: Option<&AllowedSources>, from: UnixMillis, to: UnixMillis) {
         match client {
             Some(AllowedSources(sources)) => {
                 sources
@@ -624,7 +625,7 @@ impl MonitorHandle {
 
     /// Records that a request was lost before its points were decoded. Those points may have timestamps as
     /// old as `from`.
-    pub(crate) fn note_unread(
+    pub(crate) fn record_unread_request(
         &self,
         client: &RequestOrigin,
         tenant: Option<&AllowedSources>,
@@ -632,7 +633,12 @@ impl MonitorHandle {
         from: UnixMillis,
     ) {
         if !client.is_relay() {
-            self.dropped.add_unread(self.origins.possible_sources(client, tenant), loss, from, self.now());
+            self.dropped.record_undecoded_request(
+                self.origins.possible_sources(client, tenant),
+                loss,
+                from,
+                self.now(),
+            );
         }
     }
 
@@ -685,6 +691,10 @@ impl PendingClose {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl MonitorHandle {
+    pub fn note_missed(&self, client: Option<&AllowedSources>, from: UnixMillis, to: UnixMillis) {
+        self.record_missed_samples(client, from, to);
+    }
+
     pub fn name_sources(&self, genesis: &Genesis) {
         self.set_sources_from_genesis(genesis);
     }

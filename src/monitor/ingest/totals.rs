@@ -52,7 +52,8 @@ pub fn totals(requests: &[RecordedRequest]) -> RecordingTotals {
     }
     let times = batches.iter().flat_map(Batch::points).map(|point| point.sample.time.to_millis());
     let started_at = times.min().unwrap_or_default().minus(MAX_START_LEAD_TIME);
-    let (mut monitor, mut rising) = (endless_monitor(started_at), endless_monitor(started_at));
+    let (mut monitor, mut rising) =
+        (monitor_with_unbounded_window(started_at), monitor_with_unbounded_window(started_at));
     let (mut accepted, mut rejected) = (0, RefusalCounts::new());
     for batch in &batches {
         let ingested = monitor.ingest(batch, UnixMillis::ZERO);
@@ -83,7 +84,7 @@ fn sums_as_counters(batch: &Batch) -> Batch {
 }
 
 /// Creates a monitor with one unbounded window.
-fn endless_monitor(started_at: UnixMillis) -> Monitor {
+fn monitor_with_unbounded_window(started_at: UnixMillis) -> Monitor {
     let parameters = MonitorParameters {
         rules: Rules::NEWEST,
         window: Millis::new(u64::MAX),

@@ -8,7 +8,7 @@ fn source(name: &str) -> SourceId {
     SourceId::new(name).expect("a valid name")
 }
 
-fn at(second: u64) -> UnixMillis {
+fn time_at_second(second: u64) -> UnixMillis {
     UnixMillis::ZERO.plus(Millis::from_secs(second))
 }
 
@@ -19,20 +19,28 @@ fn heartbeat(relay: &str, carried: &[&str], since_ms: u64, until_ms: u64) -> Hea
     Heartbeat { relay: relay.to_owned(), delivered, sources }
 }
 
-fn receive(origins: &mut Origins, second: u64, heartbeat: &Heartbeat) {
-    origins.record_heartbeat(heartbeat, None, |_| false, at(second));
+fn receive_heartbeat(origins: &mut Origins, second: u64, heartbeat: &Heartbeat) {
+    origins.record_heartbeat(heartbeat, None, |_| false, time_at_second(second));
 }
 
 /// Returns the sources for which a relay has not confirmed delivery in the 10 s window that ends at second
 /// `close`.
 fn unconfirmed_source_names(origins: &mut Origins, close: u64) -> Vec<String> {
-    origins.unconfirmed_sources(at(close - 10), at(close)).keys().map(ToString::to_string).collect()
+    origins
+        .unconfirmed_sources(time_at_second(close - 10), time_at_second(close))
+        .keys()
+        .map(ToString::to_string)
+        .collect()
 }
 
 /// Simulates a relay that forwards the source `airflow` and confirms complete delivery every 10 s.
 fn run_relay(origins: &mut Origins, relay: &str, seconds: std::ops::Range<u64>) {
     for second in seconds.clone().step_by(10) {
-        receive(origins, second, &heartbeat(relay, &["airflow"], (second - seconds.start) * 1_000, 0));
+        receive_heartbeat(
+            origins,
+            second,
+            &heartbeat(relay, &["airflow"], (second - seconds.start) * 1_000, 0),
+        );
     }
 }
 
@@ -51,14 +59,14 @@ fn a_window_is_confirmed_only_if_every_relay_covers_all_of_it() {
     for (second, since_ms, until_ms, is_confirmed, why) in rows {
         let mut origins = Origins::default();
         assert!(unconfirmed_source_names(&mut origins, 20).is_empty(), "no relay is known");
-        receive(&mut origins, second, &heartbeat("a", &["airflow"], since_ms, until_ms));
+        receive_heartbeat(&mut origins, second, &heartbeat("a", &["airflow"], since_ms, until_ms));
         assert_eq!(unconfirmed_source_names(&mut origins, 20).is_empty(), is_confirmed, "{why}");
     }
     let mut origins = Origins::default();
-    receive(&mut origins, 18, &heartbeat("b", &["airflow"], 15_000, 0));
-    receive(&mut origins, 21, &heartbeat("a", &["airflow", "etl"], 15_000, 0));
+    receive_heartbeat(&mut origins, 18, &heartbeat("b", &["airflow"], 15_000, 0));
+    receive_heartbeat(&mut origins, 21, &heartbeat("a", &["airflow", "etl"], 15_000, 0));
     assert_eq!(unconfirmed_source_names(&mut origins, 20), ["airflow"], "the other relay is down");
-    receive(&mut origins, 21, &heartbeat("b", &[], 15_000, 0));
+    receive_heartbeat(&mut origins, 21, &heartbeat("b", &[], 15_000, 0));
     assert!(
         unconfirmed_source_names(&mut origins, 20).is_empty(),
         "the relay is back up and lists no source yet"
@@ -69,19 +77,19 @@ fn a_window_is_confirmed_only_if_every_relay_covers_all_of_it() {
 fn a_lagging_source_does_not_delay_other_sources() {
     let (mut origins, mut beat) = (Origins::default(), heartbeat("a", &["airflow", "loud"], 15_000, 0));
     beat.sources.get_mut(&source("loud")).expect("it is listed").delivered.until_ms = 9_000;
-    receive(&mut origins, 21, &beat);
+    receive_heartbeat(&mut origins, 21, &beat);
     assert_eq!(unconfirmed_source_names(&mut origins, 20), ["loud"]);
 }
 
 #[test]
 fn a_dead_relay_is_tracked_across_a_week_and_a_restart_until_an_operator_removes_it() {
     let mut origins = Origins::default();
-    origins.record_request(&RequestOrigin::Relay("a".to_owned()), "airflow", true, at(100));
+    origins.record_request(&RequestOrigin::Relay("a".to_owned()), "airflow", true, time_at_second(100));
     assert!(origins.is_unsaved());
     let mut origins = Origins::restore(&origins.save()).expect("it was just saved");
     let week = 7 * 86_400;
     assert_eq!(
-        origins.unconfirmed_sources(at(week - 10), at(week)),
+        origins.unconfirmed_sources(time_at_second(week - 10), time_at_second(week)),
         [(source("airflow"), "a".to_owned())].into()
     );
     assert!(origins.forget_relay("a", Some(&[source("etl")].into())).is_empty(), "another source's token");
@@ -97,7 +105,7 @@ fn a_dead_relay_is_forgotten_when_its_source_moves_to_another_route() {
     assert_eq!(unconfirmed_source_names(&mut by_relay, 1_010), ["airflow"]);
     run_relay(&mut by_relay, "new", 2_000..2_030);
     assert!(unconfirmed_source_names(&mut by_relay, 2_020).is_empty());
-    directly.record_request(&direct_origin(), "airflow", true, at(2_000));
+    directly.record_request(&direct_origin(), "airflow", true, time_at_second(2_000));
     assert_eq!(
         unconfirmed_source_names(&mut directly, 2_000),
         ["airflow"],
@@ -115,7 +123,7 @@ fn a_relay_that_forwarded_part_of_a_source_is_not_replaced_by_a_parallel_relay()
     run_relay(&mut origins, "other", 2_000..2_030);
     assert_eq!(unconfirmed_source_names(&mut origins, 2_020), ["airflow"]);
     let mut restarted = Origins::restore(&origins.save()).expect("it was just saved");
-    receive(&mut restarted, 2_040, &heartbeat("other", &["airflow"], 100_000, 0));
+    receive_heartbeat(&mut restarted, 2_040, &heartbeat("other", &["airflow"], 100_000, 0));
     assert_eq!(unconfirmed_source_names(&mut restarted, 2_040), ["airflow"]);
 }
 
@@ -127,29 +135,29 @@ fn after_corrupt_saved_state_a_source_is_unconfirmed_until_its_data_arrives() {
     let mut origins = Origins::after_corruption();
     origins.register_named_source(&source("airflow"));
     assert_eq!(unconfirmed_source_names(&mut origins, 100), ["airflow"]);
-    origins.record_request(&direct_origin(), "airflow", true, at(105));
+    origins.record_request(&direct_origin(), "airflow", true, time_at_second(105));
     assert!(unconfirmed_source_names(&mut origins, 120).is_empty());
 }
 
 #[test]
 fn the_sources_of_a_client_persist_across_a_restart() {
     let mut origins = Origins::default();
-    origins.record_request(&direct_origin(), "airflow", true, at(100));
+    origins.record_request(&direct_origin(), "airflow", true, time_at_second(100));
     let origins = Origins::restore(&origins.save()).expect("it was just saved");
     assert_eq!(origins.sources_of(&direct_origin()), [source("airflow")].into());
     assert!(origins.sources_of(&RequestOrigin::Direct("10.0.0.8".to_owned())).is_empty());
 }
 
 #[test]
-fn a_relay_cannot_claim_the_sources_of_others_or_fill_the_memory() {
+fn a_relay_cannot_register_sources_outside_its_token_or_exhaust_memory() {
     let (mut origins, beat) = (Origins::default(), heartbeat("a", &["airflow", "etl"], 0, 0));
-    origins.record_heartbeat(&beat, Some(&[source("etl")].into()), |_| false, at(21));
+    origins.record_heartbeat(&beat, Some(&[source("etl")].into()), |_| false, time_at_second(21));
     assert_eq!(unconfirmed_source_names(&mut origins, 20), ["etl"]);
     for number in 0..MAX_RELAYED_SOURCES + 10 {
-        receive(&mut origins, 21, &heartbeat("a", &[&format!("invented-{number}")], 0, 0));
+        receive_heartbeat(&mut origins, 21, &heartbeat("a", &[&format!("invented-{number}")], 0, 0));
     }
     assert_eq!(unconfirmed_source_names(&mut origins, 20).len(), MAX_RELAYED_SOURCES);
-    origins.record_heartbeat(&beat, None, |named| named.as_str() == "airflow", at(21));
+    origins.record_heartbeat(&beat, None, |named| named.as_str() == "airflow", time_at_second(21));
     assert!(
         unconfirmed_source_names(&mut origins, 20).contains(&"airflow".to_owned()),
         "a source that a policy names is always tracked"

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::{
-    Batch, Monitor, RefusalReason, STARTED_AT, UnixNanos, WINDOW, WindowResult, batch, cumulative,
-    gauge_sample, parameters, series, window,
+    Batch, Monitor, RefusalReason, STARTED_AT, UnixNanos, WINDOW, WindowResult, batch, cumulative_sample,
+    gauge_sample, parameters, series_key, window,
 };
 use crate::{
     LossCause, MAX_SERIES_PER_SOURCE, MissingValueDiagnosis, MonitorParameters, Origins,
@@ -43,7 +43,7 @@ fn post_and_close(monitor: &mut Monitor, batch: &Batch, offset: u64) -> WindowRe
     monitor.close(window(offset)).expect("the window is open")
 }
 
-fn cause(monitor: &Monitor) -> Option<LossCause> {
+fn reported_loss_cause(monitor: &Monitor) -> Option<LossCause> {
     Some(monitor.sources().by_source.get("airflow")?.incomplete.as_ref()?.cause)
 }
 
@@ -53,7 +53,7 @@ fn a_suspended_replica_records_a_loss_until_it_resumes() {
         let mut monitor = monitor(rules, 100);
         // The replica runs until 25 s with 5 s between ticks, and resumes at 45 s.
         for second in [5, 10, 15, 20, 25, 45, 50, 55, 60] {
-            monitor.note_running(STARTED_AT.plus(Millis::from_secs(second)));
+            monitor.record_process_running(STARTED_AT.plus(Millis::from_secs(second)));
         }
         let missed =
             (1..6).map(|offset| monitor.close(window(offset)).expect("the window is open").unseen.anything);
@@ -75,7 +75,7 @@ fn batch_of_series(keys: impl Iterator<Item = SeriesKey>) -> Batch {
 fn queue_series_keys(count: usize) -> impl Iterator<Item = SeriesKey> {
     (0..).take(count).map(|nth| SeriesKey {
         attributes: [("nth".to_owned(), AttributeValue::Integer(nth))].into(),
-        ..series("queue")
+        ..series_key("queue")
     })
 }
 
@@ -87,8 +87,10 @@ fn batch_with_refused_point(metric: Option<&str>) -> Batch {
 
 #[test]
 fn a_loss_is_reported_only_for_its_source_and_window_and_not_under_rules_1() {
-    let two_types =
-        batch(&[("queue", gauge_sample(10_000, 1)), ("queue", cumulative(super::at(1), 10_000, 1))]);
+    let two_types = batch(&[
+        ("queue", gauge_sample(10_000, 1)),
+        ("queue", cumulative_sample(super::time_after_start(1), 10_000, 1)),
+    ]);
     let rows = [
         (batch(&[("queue", gauge_sample(0, 1))]), 10, LossCause::Late),
         (batch(&[("queue", gauge_sample(90_000, 1))]), 10, LossCause::Future),
@@ -103,9 +105,9 @@ fn a_loss_is_reported_only_for_its_source_and_window_and_not_under_rules_1() {
             let mut monitor = monitor(rules, series_limit);
             let unseen = post_and_close(&mut monitor, &batch, 1).unseen;
             assert_eq!((unseen.unheard, unseen.anything), ([source("airflow")].into(), false), "{loss:?}");
-            assert_eq!(cause(&monitor), Some(loss));
+            assert_eq!(reported_loss_cause(&monitor), Some(loss));
             assert!(post_and_close(&mut monitor, &Batch::default(), 2).unseen.is_empty(), "{loss:?}");
-            assert_eq!(cause(&monitor), None);
+            assert_eq!(reported_loss_cause(&monitor), None);
         }
         assert!(
             post_and_close(&mut monitor(Rules::One, series_limit), &batch, 1).unseen.is_empty(),
@@ -134,7 +136,7 @@ fn a_relay_that_fails_early_in_the_grace_period_has_not_confirmed_the_window() {
         let sources = [(source("airflow"), CarriedSource { carried_ms: 0, delivered })].into();
         let heartbeat = Heartbeat { relay: "a".to_owned(), delivered, sources };
         origins.record_heartbeat(&heartbeat, None, |_| true, after(last_heartbeat));
-        monitor.note_relays(window(1), &mut origins, after(6));
+        monitor.record_unconfirmed_deliveries(window(1), &mut origins, after(6));
         assert_eq!(monitor.close(window(1)).expect("the window is open").unseen.is_empty(), is_confirmed);
     }
 }
@@ -150,28 +152,28 @@ fn refused_points_that_no_policy_reads_are_not_recorded_as_a_loss() {
 }
 
 #[test]
-fn a_source_that_is_late_with_every_export_stays_in_the_status_between_them() {
+fn the_status_keeps_showing_data_loss_between_exports_that_are_always_late() {
     let mut monitor = monitor(Rules::Three, 10);
     let (late, empty) = (batch(&[("queue", gauge_sample(0, 1))]), Batch::default());
     let shown: Vec<bool> = (1..=24)
         .map(|offset| {
             post_and_close(&mut monitor, if [1, 7, 13].contains(&offset) { &late } else { &empty }, offset);
-            cause(&monitor).is_some()
+            reported_loss_cause(&monitor).is_some()
         })
         .collect();
     assert_eq!(shown, Vec::from_iter((1..=24).map(|offset| offset == 1 || (7..=22).contains(&offset))));
 }
 
 #[test]
-fn a_relay_stays_in_the_status_between_exports_only_if_it_fails_repeatedly() {
+fn the_status_keeps_showing_a_relay_failure_only_if_it_recurs() {
     let mut monitor = monitor(Rules::Three, 10);
     let shown = (1..=8).filter(|offset| {
         if [1, 2, 3, 6].contains(offset) {
             let start = window(*offset).start(WINDOW);
-            monitor.note_loss(&source("airflow"), LossCause::RelayUnconfirmed, start, start);
+            monitor.record_loss(&source("airflow"), LossCause::RelayUnconfirmed, start, start);
         }
         post_and_close(&mut monitor, &Batch::default(), *offset);
-        cause(&monitor).is_some()
+        reported_loss_cause(&monitor).is_some()
     });
     assert_eq!(Vec::from_iter(shown), [1, 2, 3, 6, 7, 8]);
 }
@@ -180,7 +182,7 @@ fn a_relay_stays_in_the_status_between_exports_only_if_it_fails_repeatedly() {
 fn heartbeats_displace_no_series_that_a_policy_reads() {
     for (sender, count) in [("shop", 12), ("airflow", MAX_SERIES_PER_SOURCE)] {
         let beats = (0..count)
-            .map(|nth| SeriesKey { source: source(sender), ..series(&format!("a{nth}.heartbeat")) });
+            .map(|nth| SeriesKey { source: source(sender), ..series_key(&format!("a{nth}.heartbeat")) });
         let closed = post_and_close(
             &mut monitor(Rules::Three, 16),
             &batch_of_series(beats.chain(queue_series_keys(12))),
@@ -197,11 +199,11 @@ fn heartbeats_displace_no_series_that_a_policy_reads() {
 
 #[test]
 fn a_counter_that_has_only_set_its_baseline_is_not_treated_as_silent() {
-    let first = batch(&[("queue", cumulative(UnixNanos::ZERO, 10_000, 40))]);
+    let first = batch(&[("queue", cumulative_sample(UnixNanos::ZERO, 10_000, 40))]);
     let closed = post_and_close(&mut monitor(Rules::Three, 10), &first, 1);
-    assert!(closed.summary.series[&series("queue")].is_partial() && closed.unseen.is_empty());
+    assert!(closed.summary.series[&series_key("queue")].is_partial() && closed.unseen.is_empty());
     let closed = post_and_close(&mut monitor(Rules::Two, 10), &first, 1);
-    assert!(!closed.summary.series.contains_key(&series("queue")));
+    assert!(!closed.summary.series.contains_key(&series_key("queue")));
     assert_eq!(closed.unseen.unheard, [source("airflow")].into());
 }
 
@@ -209,7 +211,7 @@ fn a_counter_that_has_only_set_its_baseline_is_not_treated_as_silent() {
 fn the_catalog_explains_why_an_indicator_has_no_value() {
     let mut monitor = monitor(Rules::Three, 10);
     let points = [
-        ("count", cumulative(UnixNanos::ZERO, 10_000, 1)),
+        ("count", cumulative_sample(UnixNanos::ZERO, 10_000, 1)),
         ("old", gauge_sample(0, 1)),
         ("depth", gauge_sample(10_000, 1)),
     ];
@@ -224,7 +226,10 @@ fn the_catalog_explains_why_an_indicator_has_no_value() {
     };
     let unusable = |text: &str| MissingValueDiagnosis::Unusable(text.to_owned());
     assert_eq!(explain("airflow", "none"), MissingValueDiagnosis::Nothing);
-    assert_eq!(explain("airflow", "count"), unusable("count arrives as a counter, which has no `last` statistic"));
+    assert_eq!(
+        explain("airflow", "count"),
+        unusable("count arrives as a counter, which has no `last` statistic")
+    );
     assert_eq!(
         explain("airflow", "old"),
         unusable("old arrives, but its points are refused as `late`; check the sender's clock")
@@ -261,6 +266,7 @@ fn a_threshold_inside_a_bucket_is_reported_with_the_nearest_bounds() {
     assert!(check(Rules::Three, 5_000, 700).contains("`until = 700`: the nearest bounds are 500 and 1000"));
     assert!(check(Rules::Three, 30_000, 1_000).contains("the last bound is 5000"));
     assert!(
-        check(Rules::Two, 5_000, 1_000).contains("under rules 2, every value in a bucket counts as just above")
+        check(Rules::Two, 5_000, 1_000)
+            .contains("under rules 2, every value in a bucket counts as just above")
     );
 }

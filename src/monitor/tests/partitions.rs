@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::{
     Batch, MetricSample, Monitor, RefusalReason, STARTED_AT, SampleValue, SeriesKey, SeriesSummary, SourceId,
-    WINDOW, WindowResult, at, cumulative, gauge_sample, parameters, series, window,
+    WINDOW, WindowResult, cumulative_sample, gauge_sample, parameters, series_key, time_after_start, window,
 };
 use crate::{MAX_SERIES_PER_SOURCE, MAX_SOURCES, MonitorParameters, PartitionLimits, UnseenSources};
 use quorate_documents::{observation::WindowSummary, rules::Rules};
@@ -18,7 +18,7 @@ fn source(name: &str) -> SourceId {
 }
 
 fn series_of_source(source: SourceId, name: &str) -> SeriesKey {
-    SeriesKey { source, ..series(name) }
+    SeriesKey { source, ..series_key(name) }
 }
 
 /// Returns a monitor with a dedicated partition for each source in `named`.
@@ -39,10 +39,13 @@ fn increase_of(closed: &WindowResult, key: &SeriesKey) -> Option<i64> {
 }
 
 /// Returns a batch with more streams of one series than a partition's quota allows.
-fn flood(time_ms: u64) -> Batch {
+fn batch_over_stream_quota(time_ms: u64) -> Batch {
     let mut batch = Batch::default();
     for start in 0..SMALL_LIMITS.samples as u64 {
-        batch.push(&series_of_source(source("loud"), "done"), cumulative(at(start), time_ms, 1));
+        batch.push(
+            &series_of_source(source("loud"), "done"),
+            cumulative_sample(time_after_start(start), time_ms, 1),
+        );
     }
     batch
 }
@@ -61,14 +64,14 @@ fn a_flood_of_streams_evicts_only_streams_of_the_same_source() {
             let mut batch = Batch::default();
             batch.push(
                 &quiet,
-                cumulative(
-                    at(0),
+                cumulative_sample(
+                    time_after_start(0),
                     1_000 + offset * 10_000,
                     7 * (i64::try_from(offset).expect("the offset fits in i64") + 1),
                 ),
             );
             for start in 0..SMALL_LIMITS.streams as u64 / 4 * 3 {
-                batch.push(&flooded, cumulative(at(offset * 100 + start), time_ms, 1));
+                batch.push(&flooded, cumulative_sample(time_after_start(offset * 100 + start), time_ms, 1));
             }
             monitor.ingest(&batch, now);
             assert_eq!(
@@ -91,7 +94,7 @@ fn samples_over_the_quota_are_refused_and_mark_only_their_source() {
     let mut monitor =
         monitor_with_sources(MonitorParameters { share: SMALL_LIMITS, ..parameters() }, &["quiet", "loud"]);
     let ahead = WINDOW.times(2).as_millis();
-    let flood = flood(ahead - 1);
+    let flood = batch_over_stream_quota(ahead - 1);
     let ingested = monitor.ingest(&flood, STARTED_AT);
     assert!(ingested.rejected[&RefusalReason::TooManySamples] > 0);
     assert!(ingested.accepted >= SMALL_LIMITS.streams as u64, "samples are accepted up to the quota");
@@ -109,11 +112,14 @@ fn a_flooding_source_leaves_capacity_for_others_in_the_shared_partition() {
     let mut monitor = Monitor::new(MonitorParameters { share: SMALL_LIMITS, ..parameters() }, STARTED_AT);
     for offset in 0..3 {
         let (now, next) = (STARTED_AT.plus(WINDOW.times(offset)), (offset + 2) * 10_000 - 1);
-        let loud = monitor.ingest(&flood(next), now);
+        let loud = monitor.ingest(&batch_over_stream_quota(next), now);
         assert!(loud.rejected[&RefusalReason::TooManySamples] > 0);
         let mut batch = Batch::default();
         for name in ["quiet", "calm"] {
-            batch.push(&series_of_source(source(name), "done"), cumulative(at(0), next, 1));
+            batch.push(
+                &series_of_source(source(name), "done"),
+                cumulative_sample(time_after_start(0), next, 1),
+            );
             batch.push(&series_of_source(source(name), "depth"), gauge_sample(next, 5));
         }
         assert_eq!(monitor.ingest(&batch, now).accepted, 4, "window {offset}");
@@ -163,17 +169,17 @@ fn identities_of_unnamed_sources_share_one_size_limit() {
 
 #[test]
 fn a_source_keeps_its_state_when_it_gets_a_dedicated_partition() {
-    let key = series("m");
+    let key = series_key("m");
     let post = |monitor: &mut Monitor, offset: u64, value| {
         let mut batch = Batch::default();
-        batch.push(&key, cumulative(at(0), offset * 10_000 + 1_000, value));
+        batch.push(&key, cumulative_sample(time_after_start(0), offset * 10_000 + 1_000, value));
         monitor.ingest(&batch, STARTED_AT.plus(WINDOW.times(offset)));
     };
     let mut monitor = Monitor::new(parameters(), STARTED_AT);
     post(&mut monitor, 0, 3);
     assert_eq!(increase_of(&monitor.close(window(0)).expect("the window is open"), &key), Some(3));
     post(&mut monitor, 1, 5);
-    monitor.note_shared_partition_gap(STARTED_AT.plus(WINDOW), STARTED_AT.plus(WINDOW));
+    monitor.record_shared_partition_overload(STARTED_AT.plus(WINDOW), STARTED_AT.plus(WINDOW));
     monitor.set_named_sources([key.source.clone()].into());
     let closed = monitor.close(window(1)).expect("the window is open");
     assert_eq!(increase_of(&closed, &key), Some(2), "neither its stream nor its open window is lost");
@@ -192,10 +198,10 @@ enum IsolationStep {
     Close,
 }
 
-const NAMES: [&str; 5] = ["a", "b", "loud", "invented-1", "invented-2"];
+const SOURCE_NAMES: [&str; 5] = ["a", "b", "loud", "invented-1", "invented-2"];
 
-fn steps() -> impl Strategy<Value = Vec<IsolationStep>> {
-    let post = (0..NAMES.len(), 0..12_usize, 0..3_u64, 0..20_000_u64, -3..40_i64, 0..4_u8).prop_map(
+fn any_isolation_steps() -> impl Strategy<Value = Vec<IsolationStep>> {
+    let post = (0..SOURCE_NAMES.len(), 0..12_usize, 0..3_u64, 0..20_000_u64, -3..40_i64, 0..4_u8).prop_map(
         |(source, name, start, time_ms, value, what)| {
             // Sources `a` and `b` stay within their fair share of the report, whose capacity is ten series.
             let name = if source < 2 { name % 3 } else { name };
@@ -205,7 +211,7 @@ fn steps() -> impl Strategy<Value = Vec<IsolationStep>> {
     proptest::collection::vec(prop_oneof![12 => post, 1 => Just(IsolationStep::Close)], 0..160)
 }
 
-const OTHERS: [&str; 2] = ["a", "b"];
+const QUIET_SOURCE_NAMES: [&str; 2] = ["a", "b"];
 
 /// Returns the monitor's results for the sources `a` and `b` in each window.
 fn results_of_quiet_sources(
@@ -221,20 +227,20 @@ fn results_of_quiet_sources(
                 let sample = match what {
                     0 => gauge_sample(time_ms, *value),
                     1 => MetricSample { measure: SampleValue::Ended, ..gauge_sample(time_ms, *value) },
-                    _ => cumulative(at(*start), time_ms.max(*start), *value),
+                    _ => cumulative_sample(time_after_start(*start), time_ms.max(*start), *value),
                 };
                 let mut batch = Batch::default();
-                batch.push(&series_of_source(source(NAMES[*index]), &format!("m{name}")), sample);
+                batch.push(&series_of_source(source(SOURCE_NAMES[*index]), &format!("m{name}")), sample);
                 monitor.ingest(&batch, STARTED_AT.plus(WINDOW.times(offset)));
             }
             IsolationStep::Close => {
                 let WindowResult { mut summary, mut unseen, .. } =
                     monitor.close(window(offset)).expect("windows close in order");
-                summary.series.retain(|key, _| OTHERS.contains(&key.source.as_str()));
+                summary.series.retain(|key, _| QUIET_SOURCE_NAMES.contains(&key.source.as_str()));
                 // Ignore the losses of the remaining sources and of the shared partition, which do not affect
                 // `a` and `b`.
-                unseen.sources.retain(|source| OTHERS.contains(&source.as_str()));
-                unseen.unheard.retain(|source| OTHERS.contains(&source.as_str()));
+                unseen.sources.retain(|source| QUIET_SOURCE_NAMES.contains(&source.as_str()));
+                unseen.unheard.retain(|source| QUIET_SOURCE_NAMES.contains(&source.as_str()));
                 unseen.others = false;
                 output.push((summary, unseen));
                 // Skip more than an hour, so that all idle state is evicted, including loss markers.
@@ -247,7 +253,7 @@ fn results_of_quiet_sources(
 
 proptest! {
     #[test]
-    fn one_source_never_changes_the_summaries_of_other_sources(steps in steps()) {
+    fn one_source_never_changes_the_summaries_of_other_sources(steps in any_isolation_steps()) {
         let parameters = MonitorParameters { series_limit: 10, share: SMALL_LIMITS, ..parameters() };
         let alone: Vec<IsolationStep> =
             steps.iter().filter(|step| !matches!(step, IsolationStep::Post { source: 2.., .. })).cloned().collect();
@@ -259,6 +265,6 @@ proptest! {
 fn under_rules_1_a_source_over_its_quota_is_not_marked_as_incomplete() {
     let parameters = MonitorParameters { rules: Rules::One, share: SMALL_LIMITS, ..parameters() };
     let mut monitor = monitor_with_sources(parameters, &["loud"]);
-    assert!(!monitor.ingest(&flood(5_000), STARTED_AT).rejected.is_empty());
+    assert!(!monitor.ingest(&batch_over_stream_quota(5_000), STARTED_AT).rejected.is_empty());
     assert!(monitor.close(window(0)).expect("the window is open").unseen.is_empty());
 }

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use super::{
-    Batch, Monitor, STARTED_AT, SeriesSummary, WINDOW, WindowResult, at, batch, cumulative, gauge_sample,
-    parameters, series, window,
+    Batch, Monitor, STARTED_AT, SeriesSummary, WINDOW, WindowResult, batch, cumulative_sample, gauge_sample,
+    parameters, series_key, time_after_start, window,
 };
 use crate::{MAX_SERIES_PER_SOURCE, MAX_SOURCES, MonitorParameters, OverQuota};
 use quorate_documents::{
@@ -30,7 +30,7 @@ fn monitor_selecting(parameters: MonitorParameters, name: &str) -> Monitor {
     monitor
 }
 
-fn names(closed: &WindowResult) -> Vec<&str> {
+fn reported_metric_names(closed: &WindowResult) -> Vec<&str> {
     closed
         .summary
         .series
@@ -45,7 +45,7 @@ fn batch_with_series(name: &str, count: usize) -> Batch {
     let mut batch = Batch::default();
     for nth in (0..).take(count) {
         let attributes = [("nth".to_owned(), AttributeValue::Integer(nth))].into();
-        batch.push(&SeriesKey { attributes, ..series(name) }, gauge_sample(0, 1));
+        batch.push(&SeriesKey { attributes, ..series_key(name) }, gauge_sample(0, 1));
     }
     batch
 }
@@ -63,9 +63,9 @@ fn a_report_has_selected_series_and_heartbeats_despite_many_unselected_series() 
         STARTED_AT,
     );
     let closed = monitor.close(window(0)).expect("windows close in order");
-    assert_eq!(names(&closed), ["queue", "quorate.heartbeat", "scheduler_heartbeat"]);
+    assert_eq!(reported_metric_names(&closed), ["queue", "quorate.heartbeat", "scheduler_heartbeat"]);
     assert!(closed.unseen.is_empty());
-    let counts = &monitor.sources().by_source[&series("queue").source];
+    let counts = &monitor.sources().by_source[&series_key("queue").source];
     assert_eq!((counts.series, counts.unselected, counts.over_quota), (others + 2, others, None));
     assert!(monitor.close(window(400)).expect("windows close in order").summary.series.is_empty());
     assert_eq!(monitor.unselected().count(), 0, "unselected series are evicted after an hour");
@@ -76,11 +76,11 @@ fn under_rules_1_every_series_is_reported() {
     let mut monitor = monitor_selecting(MonitorParameters { rules: Rules::One, ..parameters() }, "queue");
     monitor.ingest(&batch(&[("other", gauge_sample(0, 1))]), STARTED_AT);
     let closed = monitor.close(window(0)).expect("windows close in order");
-    assert_eq!((names(&closed), closed.unseen.selection), (vec!["other"], None));
+    assert_eq!((reported_metric_names(&closed), closed.unseen.selection), (vec!["other"], None));
 }
 
 #[test]
-fn a_window_keeps_the_selection_under_which_it_skipped_a_point() {
+fn a_window_that_skipped_a_point_ignores_later_changes_to_the_series_selection() {
     let mut monitor = monitor_selecting(parameters(), "old");
     monitor.ingest(&batch(&[("new", gauge_sample(0, 1))]), STARTED_AT);
     monitor.select(selection("new"));
@@ -93,7 +93,7 @@ fn a_window_keeps_the_selection_under_which_it_skipped_a_point() {
     for (offset, name) in [(0, "old"), (1, "new")] {
         let closed = monitor.close(window(offset)).expect("windows close in order");
         assert_eq!(
-            (names(&closed), closed.unseen.selection),
+            (reported_metric_names(&closed), closed.unseen.selection),
             (vec![name, "quorate.heartbeat"], Some(selection(name).digest()))
         );
     }
@@ -106,17 +106,18 @@ fn counter_growth_while_unselected_is_not_reported_as_an_increase() {
     for strangers in [0, MAX_SOURCES] {
         let (mut monitor, mut crowd) = (monitor_selecting(parameters(), "other"), Batch::default());
         for source in (0..strangers).filter_map(|nth| SourceId::new(format!("stranger-{nth}")).ok()) {
-            crowd.push(&SeriesKey { source, ..series("noise") }, gauge_sample(0, 1));
+            crowd.push(&SeriesKey { source, ..series_key("noise") }, gauge_sample(0, 1));
         }
         monitor.ingest(&crowd, STARTED_AT);
         let selected = ["other", "done", "done", "other", "other", "done", "done"];
         let rises = (0..).zip(selected).map(|(offset, name): (u64, _)| {
             monitor.select(selection(name));
-            let sample = cumulative(at(1), offset * 10_000 + 500, 1_000 + offset.cast_signed());
+            let sample =
+                cumulative_sample(time_after_start(1), offset * 10_000 + 500, 1_000 + offset.cast_signed());
             monitor.ingest(&batch(&[("done", sample)]), STARTED_AT.plus(WINDOW.times(offset)));
             let closed = monitor.close(window(offset)).expect("windows close in order");
             let SeriesSummary::Increase { increase, samples: 1.. } =
-                closed.summary.series.get(&series("done"))?
+                closed.summary.series.get(&series_key("done"))?
             else {
                 return None;
             };
@@ -147,6 +148,6 @@ fn a_reached_quota_is_reported_for_five_minutes() {
             batch_with_series("queue", 1).over_quota(&monitor.over_quota()).into_values().next(),
             reported
         );
-        assert_eq!(monitor.sources().by_source[&series("queue").source].over_quota, reported);
+        assert_eq!(monitor.sources().by_source[&series_key("queue").source].over_quota, reported);
     }
 }

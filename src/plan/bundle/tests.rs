@@ -28,7 +28,7 @@ fn a_plan_is_recomputed_byte_for_byte_from_its_bundle() {
 }
 
 #[test]
-fn a_cycle_without_a_plan_needs_no_bundle() {
+fn a_cycle_without_a_plan_produces_no_evidence_bundle() {
     assert_eq!(plan(&snapshot(&backlog_genesis()), &[]).bundle, None);
 }
 

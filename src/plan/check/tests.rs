@@ -4,9 +4,9 @@ use super::PlanViolation;
 use crate::{
     plan,
     testing::{
-        self, NOW, POOL, SnapshotMutation, TASKS, backlog_genesis, finding, genesis, id, name, owner,
-        point_interval, policy, recent_plan, snapshot, target, version_choice_kind, with_earlier_plans,
-        with_targets_in_state, witnessed_backlog,
+        self, NOW, POOL, SnapshotMutation, TASKS, backlog_genesis, finding, genesis,
+        high_risk_backlog_genesis, id, name, owner_name, point_interval, policy, recent_plan, snapshot,
+        target, version_choice_kind, with_earlier_plans, with_targets_in_state,
     },
 };
 use quorate_documents::{
@@ -25,12 +25,12 @@ use quorate_types::{CycleNumber, Digest, Epoch, Millis, WindowIndex};
 
 const PAUSED: DirectionLimits = DirectionLimits { way: DirectionState::Paused, ..DirectionLimits::OPEN };
 
-const fn slots(slots: u32) -> DesiredState {
+const fn slots_state(slots: u32) -> DesiredState {
     DesiredState::Slots { slots }
 }
 
 /// Returns a valid plan for tests to corrupt: 3 slots to 6, with bounds of 2 to 10 and a maximum step of 4.
-fn good_plan() -> Plan {
+fn valid_plan() -> Plan {
     let genesis = backlog_genesis();
     let planned = plan(&snapshot(&genesis), &[finding("backlog", Symptom::Threshold)]);
     planned.plans.into_iter().next().expect("the policy fires")
@@ -53,9 +53,9 @@ type ViolationCase = (PlanMutation, Vec<PlanViolation>);
 fn assert_refuses(rows: Vec<(&str, PlanMutation, Vec<PlanViolation>)>) {
     let genesis = backlog_genesis();
     let snapshot = snapshot(&genesis);
-    assert_eq!(check(&good_plan(), &snapshot), Ok(()));
+    assert_eq!(check(&valid_plan(), &snapshot), Ok(()));
     for (what, breaks, expected) in rows {
-        let mut plan = good_plan();
+        let mut plan = valid_plan();
         breaks(&mut plan);
         assert_eq!(check(&plan, &snapshot), Err(expected), "{what}");
     }
@@ -82,7 +82,7 @@ fn a_plan_with_the_wrong_identity_target_or_predecessor_is_refused() {
 }
 
 #[test]
-fn a_plan_with_states_that_do_not_fit_is_refused() {
+fn a_plan_whose_states_are_invalid_for_its_target_is_refused() {
     use PlanViolation::{Bounds, Kind, Precondition, Rollback, Step};
     let paused = DesiredState::Paused {};
     assert_refuses(vec![
@@ -92,30 +92,34 @@ fn a_plan_with_states_that_do_not_fit_is_refused() {
             Box::new(move |plan| plan.rollback = paused),
             vec![Kind, Rollback],
         ),
-        ("nothing changes", Box::new(|plan| plan.desired = slots(3)), vec![Precondition]),
+        ("nothing changes", Box::new(|plan| plan.desired = slots_state(3)), vec![Precondition]),
         (
             "another present state",
             Box::new(|plan| {
-                plan.preconditions.state = slots(4);
-                plan.rollback = slots(4);
+                plan.preconditions.state = slots_state(4);
+                plan.rollback = slots_state(4);
             }),
             vec![Precondition],
         ),
-        ("below the bounds", Box::new(|plan| plan.desired = slots(1)), vec![Bounds]),
+        ("below the bounds", Box::new(|plan| plan.desired = slots_state(1)), vec![Bounds]),
         (
             "above the bounds and the maximum step",
-            Box::new(|plan| plan.desired = slots(11)),
+            Box::new(|plan| plan.desired = slots_state(11)),
             vec![Bounds, Step],
         ),
-        ("one more than the maximum step", Box::new(|plan| plan.desired = slots(8)), vec![Step]),
-        ("the rollback goes elsewhere", Box::new(|plan| plan.rollback = slots(4)), vec![Rollback]),
-        ("the rollback is out of bounds", Box::new(|plan| plan.rollback = slots(11)), vec![Bounds, Rollback]),
+        ("one more than the maximum step", Box::new(|plan| plan.desired = slots_state(8)), vec![Step]),
+        ("the rollback goes elsewhere", Box::new(|plan| plan.rollback = slots_state(4)), vec![Rollback]),
+        (
+            "the rollback is out of bounds",
+            Box::new(|plan| plan.rollback = slots_state(11)),
+            vec![Bounds, Rollback],
+        ),
     ]);
 }
 
 /// A retry covers at most the last ten minutes. The previous retry covered up to 100 s ago.
 #[test]
-fn a_retry_of_the_wrong_period_is_refused() {
+fn a_plan_that_retries_tasks_from_a_disallowed_period_is_refused() {
     use PlanViolation::{Bounds, Kind, Limits as OtherLimits, Rollback, Step};
     let ago = |secs| NOW.minus(Millis::from_secs(secs));
     let retried = move |after, until| DesiredState::Retried { after: ago(after), until: ago(until) };
@@ -134,7 +138,7 @@ fn a_retry_of_the_wrong_period_is_refused() {
         ),
         ("not up to now", Box::new(move |plan| plan.desired = retried(100, 1)), vec![Bounds]),
         ("an empty period", Box::new(move |plan| plan.desired = retried(0, 0)), vec![Bounds]),
-        ("slots", Box::new(|plan| plan.desired = slots(3)), vec![Kind]),
+        ("slots", Box::new(|plan| plan.desired = slots_state(3)), vec![Kind]),
         (
             "a different rollback state",
             Box::new(move |plan| plan.rollback = retried(400, 200)),
@@ -154,7 +158,7 @@ fn a_retry_of_the_wrong_period_is_refused() {
 }
 
 #[test]
-fn plans_for_numbers_choices_and_notices_are_checked_against_their_own_bounds() {
+fn number_choice_and_notification_plans_are_checked_against_their_targets_bounds() {
     use PlanViolation::{Bounds, Kind, Limits as OtherLimits, Notice, Precondition, Rollback, Step};
     let number = |value| DesiredState::Number { value };
     let chosen = |choice| DesiredState::Chosen { choice: name(choice) };
@@ -168,7 +172,7 @@ fn plans_for_numbers_choices_and_notices_are_checked_against_their_own_bounds() 
                 (Box::new(move |plan| plan.desired = number(1)), vec![Bounds]),
                 (Box::new(move |plan| plan.desired = number(8)), vec![Step]),
                 (Box::new(move |plan| plan.desired = number(3)), vec![Precondition]),
-                (Box::new(|plan| plan.desired = slots(6)), vec![Kind]),
+                (Box::new(|plan| plan.desired = slots_state(6)), vec![Kind]),
                 (
                     Box::new(|plan| plan.limits = Limits::Slots { min: 2, max: 10, max_step: 4 }),
                     vec![OtherLimits],
@@ -236,17 +240,17 @@ fn a_plan_within_the_jitter_of_a_cooldown_is_refused() {
         for state in snapshot.targets.values_mut() {
             state.newest_plan = newest;
             let logged = |(secs, from, to): &(u64, u32, u32)| {
-                recent_plan(NOW.minus(Millis::from_secs(*secs)), by, (slots(*from), slots(*to)))
+                recent_plan(NOW.minus(Millis::from_secs(*secs)), by, (slots_state(*from), slots_state(*to)))
             };
             state.recent_plans = before.iter().map(logged).collect();
         }
-        let plan = Plan { prev: newest, ..good_plan() };
+        let plan = Plan { prev: newest, ..valid_plan() };
         assert_eq!(check(&plan, &snapshot), expected, "{parts} parts, {by}");
     }
 }
 
 #[test]
-fn a_plan_whose_terms_differ_from_its_policy_is_refused() {
+fn a_plan_with_the_wrong_expiry_evaluation_time_limits_or_policy_is_refused() {
     use PlanViolation::{Expiry, Limits as OtherLimits, Policy, Verification};
     let issued = NOW;
     assert_refuses(vec![
@@ -319,23 +323,27 @@ fn a_plan_that_the_snapshot_does_not_allow_is_refused() {
     for (what, alter, expected) in rows {
         let mut snapshot = snapshot(&genesis);
         alter(&mut snapshot);
-        assert_eq!(check(&good_plan(), &snapshot), Err(expected), "{what}");
+        assert_eq!(check(&valid_plan(), &snapshot), Err(expected), "{what}");
     }
     let mut snapshot = snapshot(&genesis);
     with_earlier_plans(&[(3600, "a"), (2000, "a"), (1000, "a")])(&mut snapshot);
-    assert_eq!(check(&good_plan(), &snapshot), Ok(()), "an hour has passed");
+    assert_eq!(check(&valid_plan(), &snapshot), Ok(()), "an hour has passed");
 }
 
 /// Starts from a valid high-risk plan: a second policy confirms its symptom, and it leaves time for
 /// approvals. Each test case breaks one of the requirements.
 #[test]
-fn a_plan_above_low_risk_needs_its_witness_and_its_approvals() {
+fn a_plan_above_low_risk_needs_a_confirming_policy_and_approvals() {
     type CaseMutation = fn(&mut Genesis, &mut Plan, &mut Vec<Finding>);
     let rows: [(&str, CaseMutation, Vec<PlanViolation>); 11] = [
         ("good", |_, _, _| {}, vec![]),
         ("of another risk", |_, plan, _| plan.risk = Risk::Medium, vec![PlanViolation::Policy]),
         ("of low risk", |_, plan, _| plan.risk = Risk::Low, vec![PlanViolation::Policy]),
-        ("of one owner", |genesis, _, _| genesis.sources[0].owner = owner(1), vec![PlanViolation::Shadow]),
+        (
+            "of one owner",
+            |genesis, _, _| genesis.sources[0].owner = owner_name(1),
+            vec![PlanViolation::Shadow],
+        ),
         ("sources without an owner", |genesis, _, _| genesis.sources.clear(), vec![PlanViolation::Shadow]),
         (
             "without a witness",
@@ -365,7 +373,7 @@ fn a_plan_above_low_risk_needs_its_witness_and_its_approvals() {
         ),
     ];
     for (what, alter, expected) in rows {
-        let mut genesis = witnessed_backlog();
+        let mut genesis = high_risk_backlog_genesis();
         let mut findings =
             ["backlog", "complaints"].map(|policy| finding(policy, Symptom::Threshold)).to_vec();
         let planned = plan(&snapshot(&genesis), &findings);
@@ -375,7 +383,7 @@ fn a_plan_above_low_risk_needs_its_witness_and_its_approvals() {
         let broken = super::check(&plan, &snapshot(&genesis), &findings).err().unwrap_or_default();
         assert_eq!(broken, expected, "{what}");
     }
-    let genesis = witnessed_backlog();
+    let genesis = high_risk_backlog_genesis();
     let findings = ["backlog", "complaints"].map(|policy| finding(policy, Symptom::Threshold));
     let mut snapshot = snapshot(&genesis);
     let planned = plan(&snapshot, &findings);
@@ -393,7 +401,7 @@ fn a_plan_by_another_targets_policy_is_refused() {
     let mut genesis = backlog_genesis();
     genesis.targets.push(target("other", POOL));
     genesis.policies[0].action.as_mut().expect("the policy acts").target = id("other");
-    let plan = Plan { policy: Digest::of_value(&genesis.policies[0]), ..good_plan() };
+    let plan = Plan { policy: Digest::of_value(&genesis.policies[0]), ..valid_plan() };
     assert_eq!(check(&plan, &snapshot(&genesis)), Err(vec![PlanViolation::Policy]));
 }
 
@@ -425,8 +433,8 @@ fn a_plan_that_its_policys_controls_forbid_is_refused() {
     for (what, controls, to, expected) in rows {
         let mut genesis = backlog_genesis();
         genesis.policies[0].action.as_mut().expect("it acts").controls = controls;
-        let mut plan = good_plan();
-        plan.desired = slots(to);
+        let mut plan = valid_plan();
+        plan.desired = slots_state(to);
         plan.policy = Digest::of_value(&genesis.policies[0]);
         assert_eq!(check(&plan, &snapshot(&genesis)), expected, "{what}");
     }
@@ -490,14 +498,18 @@ fn a_plan_that_exceeds_its_policys_hourly_limits_is_refused() {
         let mut snapshot = snapshot(&genesis);
         for target in snapshot.targets.values_mut() {
             let logged = |(secs, from, to): &(u64, u32, u32)| {
-                recent_plan(NOW.minus(Millis::from_secs(*secs)), "backlog", (slots(*from), slots(*to)))
+                recent_plan(
+                    NOW.minus(Millis::from_secs(*secs)),
+                    "backlog",
+                    (slots_state(*from), slots_state(*to)),
+                )
             };
             target.recent_plans = moved.iter().map(logged).collect();
             let record = TrackRecord { failures_in_a_row, ..TrackRecord::default() };
             target.records.insert("backlog".to_owned(), record);
         }
-        let mut plan = good_plan();
-        plan.desired = slots(to);
+        let mut plan = valid_plan();
+        plan.desired = slots_state(to);
         plan.policy = Digest::of_value(&genesis.policies[0]);
         assert_eq!(check(&plan, &snapshot), expected, "{what}");
     }
@@ -509,12 +521,12 @@ fn a_plan_from_a_state_that_the_metrics_contradict_is_refused() {
     let mut snapshot = snapshot(&genesis);
     let contradiction = Contradiction { receipt: Digest::ZERO, seen: point_interval(5), since: NOW };
     snapshot.targets.get_mut(&id("pool")).expect("it is there").contradiction = Some(contradiction);
-    assert_eq!(check(&good_plan(), &snapshot), Err(vec![PlanViolation::Contradicted]));
+    assert_eq!(check(&valid_plan(), &snapshot), Err(vec![PlanViolation::Contradicted]));
 }
 
 #[test]
 fn a_plan_without_a_finding_is_refused() {
-    let (genesis, plan) = (backlog_genesis(), good_plan());
+    let (genesis, plan) = (backlog_genesis(), valid_plan());
     let snapshot = snapshot(&genesis);
     let mut earlier = finding("backlog", Symptom::Threshold);
     earlier.window = WindowIndex::new(earlier.window.index() - 1);
@@ -540,7 +552,7 @@ fn a_plan_is_refused_while_its_policys_last_plan_awaits_evaluation() {
         for target in snapshot.targets.values_mut() {
             target.judging = Some(PendingEvaluation { policy: by.to_owned(), by: NOW });
         }
-        assert_eq!(check(&good_plan(), &snapshot), expected, "{by}");
+        assert_eq!(check(&valid_plan(), &snapshot), expected, "{by}");
     }
 }
 
@@ -548,10 +560,10 @@ fn a_plan_is_refused_while_its_policys_last_plan_awaits_evaluation() {
 fn a_rollback_must_undo_the_failed_plan() {
     let genesis = backlog_genesis();
     let policy = Digest::of_value(&genesis.policies[0]);
-    let failed = FailedPlan { policy, made: slots(3), back: slots(2) };
-    let back = Plan { desired: slots(2), reason: PlanReason::Rollback, ..good_plan() };
+    let failed = FailedPlan { policy, made: slots_state(3), back: slots_state(2) };
+    let back = Plan { desired: slots_state(2), reason: PlanReason::Rollback, ..valid_plan() };
     let other = FailedPlan { policy: Digest::ZERO, ..failed.clone() };
-    let away = FailedPlan { made: slots(4), ..failed.clone() };
+    let away = FailedPlan { made: slots_state(4), ..failed.clone() };
     // Each row has the failed plan, the rollback, and whether the checker accepts it ten seconds after the
     // failed plan.
     let rows = [
@@ -559,7 +571,7 @@ fn a_rollback_must_undo_the_failed_plan() {
         ("nothing failed", None, back.clone(), false),
         ("another policy's", Some(other), back.clone(), false),
         ("from elsewhere", Some(away), back.clone(), false),
-        ("to elsewhere", Some(failed), Plan { desired: slots(4), ..back }, false),
+        ("to elsewhere", Some(failed), Plan { desired: slots_state(4), ..back }, false),
     ];
     for (what, failed, plan, holds) in rows {
         let mut snapshot = snapshot(&genesis);
@@ -573,10 +585,10 @@ fn a_rollback_must_undo_the_failed_plan() {
     let mut keeping = backlog_genesis();
     keeping.policies[0].action.as_mut().expect("it acts").controls.if_worse = IfWorse::Keep;
     let policy = Digest::of_value(&keeping.policies[0]);
-    let plan = Plan { desired: slots(2), reason: PlanReason::Rollback, policy, ..good_plan() };
+    let plan = Plan { desired: slots_state(2), reason: PlanReason::Rollback, policy, ..valid_plan() };
     let mut snapshot = snapshot(&keeping);
     for target in snapshot.targets.values_mut() {
-        target.failed = Some(FailedPlan { policy, made: slots(3), back: slots(2) });
+        target.failed = Some(FailedPlan { policy, made: slots_state(3), back: slots_state(2) });
     }
     assert_eq!(
         check(&plan, &snapshot),

@@ -12,9 +12,9 @@ use super::{PlanningResult, plan};
 use crate::{
     ChangeLimit, HoldReason, PlanViolation, PolicyDecision, Precedence, QuietReason, ShadowReason, check,
     testing::{
-        self, NOW, POOL, SWITCH, SnapshotMutation, TASKS, backlog_genesis, finding, genesis, id, name, owner,
-        point_interval, policy, recent_plan, snapshot, target, version_choice_kind, with_earlier_plans,
-        with_targets_in_state, witnessed_backlog,
+        self, NOW, POOL, SWITCH, SnapshotMutation, TASKS, backlog_genesis, finding, genesis,
+        high_risk_backlog_genesis, id, name, owner_name, point_interval, policy, recent_plan, snapshot,
+        target, version_choice_kind, with_earlier_plans, with_targets_in_state,
     },
 };
 use quorate_documents::{
@@ -43,7 +43,7 @@ const fn with_dead_band(dead_band: u32) -> PolicyControls {
     PolicyControls { up: direction, down: direction, ..PolicyControls::ACTING }
 }
 
-const fn slots(slots: u32) -> DesiredState {
+const fn slots_state(slots: u32) -> DesiredState {
     DesiredState::Slots { slots }
 }
 
@@ -70,7 +70,7 @@ fn mark_plan_as_failed(made: DesiredState, back: DesiredState) -> SnapshotMutati
 }
 
 #[test]
-fn a_plan_is_complete_and_absolute() {
+fn a_plan_has_all_fields_set_and_an_absolute_desired_state() {
     let genesis = backlog_genesis();
     let mut snapshot = snapshot(&genesis);
     let prev = Digest::of(b"the newest plan");
@@ -83,13 +83,16 @@ fn a_plan_is_complete_and_absolute() {
     assert_eq!((made.target.as_str(), made.seq, made.prev), ("pool", CycleNumber::new(42), prev));
     assert_eq!((made.issued_at, made.not_before), (NOW, NOW));
     assert_eq!(made.expires_at, NOW.plus(Millis::from_secs(900)));
-    assert_eq!((made.preconditions.state, made.desired, made.rollback), (slots(3), slots(6), slots(3)));
+    assert_eq!(
+        (made.preconditions.state, made.desired, made.rollback),
+        (slots_state(3), slots_state(6), slots_state(3))
+    );
     assert_eq!(made.on_stale, OnStale::Hold);
     assert_eq!(made.policy, Digest::of_value(&genesis.policies[0]));
     assert_eq!(made.evidence, Digest::of_value(&(genesis.rules, &snapshot, findings.as_slice())));
     assert_eq!((made.verify.op, made.verify.value.value, made.verify.value.scale), (VerifyOp::AtMost, 5, 0));
     assert_eq!(made.verify.by, NOW.plus(Millis::from_secs(300)));
-    assert_eq!(decisions(planned), [fired_decision(slots(3), slots(6), None)]);
+    assert_eq!(decisions(planned), [fired_decision(slots_state(3), slots_state(6), None)]);
 }
 
 #[test]
@@ -112,20 +115,20 @@ fn nothing_is_planned_or_rolled_back_while_the_metrics_contradict_the_agent() {
         let mut snapshot = snapshot(&genesis);
         let policy = Digest::of_value(&genesis.policies[0]);
         let pool = snapshot.targets.get_mut(&id("pool")).expect("the pool is there");
-        pool.failed = failed.then_some(FailedPlan { policy, made: slots(3), back: slots(4) });
+        pool.failed = failed.then_some(FailedPlan { policy, made: slots_state(3), back: slots_state(4) });
         let findings = [finding("backlog", Symptom::Threshold)];
         assert_eq!(plan(&snapshot, &findings).plans.len(), 1);
         let contradiction = Contradiction { receipt: Digest::ZERO, seen: point_interval(5), since: NOW };
         snapshot.targets.get_mut(&id("pool")).expect("it is there").contradiction = Some(contradiction);
         let planned = plan(&snapshot, &findings);
         assert_eq!(planned.plans, []);
-        let why = HoldReason::Contradicted { said: slots(3), seen: "5".to_owned(), since: NOW };
+        let why = HoldReason::Contradicted { said: slots_state(3), seen: "5".to_owned(), since: NOW };
         assert_eq!(decisions(planned), [held_decision(why)]);
     }
 }
 
 #[test]
-fn an_indicator_is_verified_in_the_direction_of_its_condition() {
+fn a_plans_success_criterion_follows_the_direction_of_the_threshold() {
     let mut genesis = backlog_genesis();
     let mut verify = |condition| {
         genesis.policies[0].condition = condition;
@@ -227,11 +230,11 @@ fn a_policy_without_an_action_produces_only_a_finding() {
 /// witness's finding, and the expected decision.
 #[test]
 fn above_low_risk_a_policy_needs_findings_from_sources_of_two_owners() {
-    let fires = || fired_decision(slots(3), slots(6), None);
+    let fires = || fired_decision(slots_state(3), slots_state(6), None);
     let unwitnessed = || PolicyDecision::Advised {
         target: id("pool"),
-        from: slots(3),
-        to: slots(6),
+        from: slots_state(3),
+        to: slots_state(6),
         limited_by: None,
         why: ShadowReason::Unwitnessed,
     };
@@ -243,7 +246,7 @@ fn above_low_risk_a_policy_needs_findings_from_sources_of_two_owners() {
         ("the witness is not sure", |_| {}, Some(Symptom::Disputed), waits()),
         (
             "of one owner",
-            |genesis| genesis.sources[1].owner = owner(0),
+            |genesis| genesis.sources[1].owner = owner_name(0),
             Some(Symptom::Absence),
             unwitnessed(),
         ),
@@ -256,7 +259,7 @@ fn above_low_risk_a_policy_needs_findings_from_sources_of_two_owners() {
         (
             "of one owner, at low risk",
             |genesis| {
-                genesis.sources[1].owner = owner(0);
+                genesis.sources[1].owner = owner_name(0);
                 genesis.policies[0].action.as_mut().expect("it acts").risk = Risk::Low;
             },
             Some(Symptom::Threshold),
@@ -273,7 +276,7 @@ fn above_low_risk_a_policy_needs_findings_from_sources_of_two_owners() {
         ),
     ];
     for (what, alter, seen, expected) in rows {
-        let mut genesis = witnessed_backlog();
+        let mut genesis = high_risk_backlog_genesis();
         alter(&mut genesis);
         let findings: Vec<Finding> = [("backlog", Some(Symptom::Threshold)), ("complaints", seen)]
             .into_iter()
@@ -286,7 +289,7 @@ fn above_low_risk_a_policy_needs_findings_from_sources_of_two_owners() {
 
 #[test]
 fn a_plan_leaves_time_for_approvals_and_blocks_other_plans_that_need_approval() {
-    let genesis = witnessed_backlog();
+    let genesis = high_risk_backlog_genesis();
     let mut snapshot = snapshot(&genesis);
     let findings = [finding("backlog", Symptom::Threshold), finding("complaints", Symptom::Threshold)];
     let planned = plan(&snapshot, &findings);
@@ -299,14 +302,17 @@ fn a_plan_leaves_time_for_approvals_and_blocks_other_plans_that_need_approval() 
     let quick = backlog_genesis();
     let mut quick = testing::snapshot(&quick);
     quick.awaiting.insert(id("pool"), until);
-    assert_eq!(decisions(plan(&quick, &findings[..1])), [fired_decision(slots(3), slots(6), None)]);
+    assert_eq!(
+        decisions(plan(&quick, &findings[..1])),
+        [fired_decision(slots_state(3), slots_state(6), None)]
+    );
 }
 
 /// The policy's cooldown is 300 s, the target's is 60 s, and the target gets 3 plans per hour.
 #[test]
 fn cooldowns_and_hourly_limits_delay_plans() {
     let in_secs = |secs| NOW.plus(Millis::from_secs(secs));
-    let fires = fired_decision(slots(3), slots(6), None);
+    let fires = fired_decision(slots_state(3), slots_state(6), None);
     let rows: [(&'static [(u64, &'static str)], PolicyDecision); 9] = [
         (&[(300, "backlog")], fires.clone()),
         (&[(299, "backlog")], held_decision(HoldReason::PolicyCooldown { until: in_secs(1) })),
@@ -345,7 +351,7 @@ fn a_target_with_zero_plans_per_hour_gets_no_plan() {
 }
 
 #[test]
-fn the_first_policy_that_plans_claims_the_target() {
+fn only_the_first_policy_for_a_target_makes_a_plan_in_a_cycle() {
     let policies = vec![
         policy("full", "pool", ActionKind::SetSlots(3)),
         policy("first", "pool", ActionKind::AddSlots(1)),
@@ -357,15 +363,15 @@ fn the_first_policy_that_plans_claims_the_target() {
         genesis.policies.iter().map(|policy| finding(&policy.name, Symptom::Threshold)).collect();
     let planned = plan(&snapshot(&genesis), &findings);
     let targets: Vec<_> = planned.plans.iter().map(|plan| (plan.target.as_str(), plan.desired)).collect();
-    assert_eq!(targets, [("pool", slots(4)), ("switch", DesiredState::Paused {})]);
+    assert_eq!(targets, [("pool", slots_state(4)), ("switch", DesiredState::Paused {})]);
     assert_eq!(
         decisions(planned)[..3],
         [
             held_decision(HoldReason::Noop),
-            fired_decision(slots(3), slots(4), None),
+            fired_decision(slots_state(3), slots_state(4), None),
             held_decision(HoldReason::TargetTaken {
                 by: "first".to_owned(),
-                wanted: slots(5),
+                wanted: slots_state(5),
                 because: Precedence::StandsFirst,
             }),
         ]
@@ -409,9 +415,9 @@ fn a_new_shadow_plan_is_issued_only_if_it_differs_from_the_pending_one() {
     genesis.policies[0].action.as_mut().expect("it acts").controls = PolicyControls::default();
     let rows = [
         (None, true),
-        (Some((slots(3), slots(6))), false),
-        (Some((slots(3), slots(5))), true),
-        (Some((slots(2), slots(6))), true),
+        (Some((slots_state(3), slots_state(6))), false),
+        (Some((slots_state(3), slots_state(5))), true),
+        (Some((slots_state(2), slots_state(6))), true),
     ];
     for (says, is_new) in rows {
         let mut snapshot = snapshot(&genesis);
@@ -430,8 +436,8 @@ fn a_new_shadow_plan_is_issued_only_if_it_differs_from_the_pending_one() {
         let planned = plan(&snapshot, &[finding("backlog", Symptom::Threshold)]);
         assert_eq!((planned.plans.len(), planned.bundle.is_some()), (0, is_new), "{says:?}");
         let advised_plan = planned.advice.get("backlog").map(Advice::plan);
-        assert_eq!(advised_plan.map(|plan| plan.desired), is_new.then_some(slots(6)), "{says:?}");
-        assert_eq!(decisions(planned), [shadow_decision(slots(3), slots(6), None)]);
+        assert_eq!(advised_plan.map(|plan| plan.desired), is_new.then_some(slots_state(6)), "{says:?}");
+        assert_eq!(decisions(planned), [shadow_decision(slots_state(3), slots_state(6), None)]);
     }
 }
 
@@ -444,29 +450,29 @@ fn a_policys_controls_limit_its_plans() {
     // Each row has the requested change from 3 slots (bounds 2 to 10, maximum step 4), the controls, and the
     // expected decision.
     let rows = [
-        ("shadow advises", add(3), shadow, shadow_decision(slots(3), slots(6), None)),
+        ("shadow advises", add(3), shadow, shadow_decision(slots_state(3), slots_state(6), None)),
         (
             "advice is clamped",
             set(9),
             shadow,
-            shadow_decision(slots(3), slots(7), Some(ChangeLimit::TargetStep)),
+            shadow_decision(slots_state(3), slots_state(7), Some(ChangeLimit::TargetStep)),
         ),
         (
             "its own step",
             set(9),
             PolicyControls { max_step: Some(2), ..acting },
-            fired_decision(slots(3), slots(5), Some(ChangeLimit::PolicyStep)),
+            fired_decision(slots_state(3), slots_state(5), Some(ChangeLimit::PolicyStep)),
         ),
         (
             "the target's step still applies",
             set(9),
             PolicyControls { max_step: Some(9), ..acting },
-            fired_decision(slots(3), slots(7), Some(ChangeLimit::TargetStep)),
+            fired_decision(slots_state(3), slots_state(7), Some(ChangeLimit::TargetStep)),
         ),
         ("paused up", add(1), up, held_decision(HoldReason::UpPaused)),
-        ("paused up, goes down", add(-1), up, fired_decision(slots(3), slots(2), None)),
+        ("paused up, goes down", add(-1), up, fired_decision(slots_state(3), slots_state(2), None)),
         ("paused down", set(2), down, held_decision(HoldReason::DownPaused)),
-        ("paused down, goes up", set(4), down, fired_decision(slots(3), slots(4), None)),
+        ("paused down, goes up", set(4), down, fired_decision(slots_state(3), slots_state(4), None)),
         (
             "shadow and paused",
             add(1),
@@ -485,7 +491,7 @@ fn a_policys_controls_limit_its_plans() {
 }
 
 #[test]
-fn a_shadow_policy_claims_no_target_and_stays_within_its_limits() {
+fn a_shadow_policy_blocks_no_other_policy_and_stays_within_its_limits() {
     let policies = vec![
         policy("first", "pool", ActionKind::AddSlots(1)),
         policy("second", "pool", ActionKind::AddSlots(2)),
@@ -494,7 +500,10 @@ fn a_shadow_policy_claims_no_target_and_stays_within_its_limits() {
     genesis.policies[0].action.as_mut().expect("it acts").controls = PolicyControls::default();
     let findings = ["first", "second"].map(|name| finding(name, Symptom::Threshold));
     let planned = plan(&snapshot(&genesis), &findings);
-    let expected = [shadow_decision(slots(3), slots(4), None), fired_decision(slots(3), slots(5), None)];
+    let expected = [
+        shadow_decision(slots_state(3), slots_state(4), None),
+        fired_decision(slots_state(3), slots_state(5), None),
+    ];
     assert_eq!(decisions(planned), expected);
     // A plan that violates any invariant besides the shadow one does not become advice.
     genesis.policies[0].action.as_mut().expect("it acts").expiry = Millis::ZERO;

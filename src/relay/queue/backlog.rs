@@ -174,7 +174,7 @@ impl ReplicaBacklog {
 
     /// Records that a body held by the sender was delivered or lost. Returns `false` if the body was not
     /// waiting for an outcome.
-    pub(super) fn settle(&mut self, sequence: u64, is_lost: bool) -> bool {
+    pub(super) fn record_outcome(&mut self, sequence: u64, is_lost: bool) -> bool {
         let settled = self.unsettled.remove(sequence);
         if let Some(backlog) = settled.as_ref().and_then(|body| self.backlogs.get_mut(&body.client)) {
             backlog.returned.remove(&sequence);

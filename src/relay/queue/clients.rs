@@ -75,7 +75,7 @@ mod tests {
     use quorate_types::{Millis, UnixMillis};
 
     #[test]
-    fn excess_names_share_one_slot_and_evict_no_active_client() {
+    fn clients_beyond_the_limit_share_one_slot_and_evict_no_active_client() {
         let now = UnixMillis::new(10_000_000);
         let mut clients = ClientSlots::new(Millis::from_secs(1));
         let known = QueueClient::named("known");

@@ -28,7 +28,10 @@ impl<D: Disk> RelayQueue<D> {
             |body: &QueuedRequest| (body.body.len() + 2 * MAX_HEADER_BYTES + 2 * RECORD_HEAD_BYTES) as u64;
         let needed = bodies.iter().map(bytes).sum::<u64>() + self.segment_bytes();
         for _ in 0..self.segments.len() {
-            if bodies.is_empty() || self.segments.len() < 3 || self.bytes() + needed <= self.config.bytes {
+            if bodies.is_empty()
+                || self.segments.len() < 3
+                || self.total_bytes() + needed <= self.config.bytes
+            {
                 break;
             }
             let all = self.bytes_per_client();
@@ -84,7 +87,7 @@ impl<D: Disk> RelayQueue<D> {
             let Ok((_, Some((at, kept)))) = self.read_body(&spared.client, spared.sequence) else {
                 continue;
             };
-            self.stage(&mut staged, spared.client.clone(), &kept, at)?;
+            self.add_to_batch(&mut staged, spared.client.clone(), &kept, at)?;
             let located = staged.bodies.last().map(|(_, located)| *located);
             renumbered.extend(located.map(|located| (spared, located)));
         }

@@ -101,7 +101,7 @@ pub(super) struct ReplicaCursor {
 
 /// The marker in the first four payload bytes that identifies a [`Note`] (a metadata record). The same record
 /// type also holds lists of delivery cursors, but those start with their length, which is never this large.
-const NOTE_MARK: u32 = u32::MAX;
+const METADATA_RECORD_MARKER: u32 = u32::MAX;
 
 /// A metadata record in the relay's queue. It holds per-client data that request bodies and delivery cursors
 /// do not store (RELAY-14).
@@ -129,12 +129,12 @@ impl Note {
     /// anything else.
     pub(super) fn decode(payload: &[u8]) -> Option<Self> {
         let (mark, note) = borsh::from_slice::<(u32, Self)>(payload).ok()?;
-        (mark == NOTE_MARK).then_some(note)
+        (mark == METADATA_RECORD_MARKER).then_some(note)
     }
 
     /// Appends this metadata to `bytes` as a complete queue record.
     pub(super) fn encode(&self, bytes: &mut Vec<u8>, sequence: u64, at: UnixMillis, salt: &Salt) {
-        encode_record(bytes, RecordKind::Cursors, sequence, at, &(NOTE_MARK, self), salt);
+        encode_record(bytes, RecordKind::Cursors, sequence, at, &(METADATA_RECORD_MARKER, self), salt);
     }
 }
 

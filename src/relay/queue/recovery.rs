@@ -119,7 +119,7 @@ pub(super) fn file_name(segment: u64) -> String {
 }
 
 /// Reads all segments in order.
-pub(super) fn read_all<D: Disk>(disk: &D) -> Result<RecoveredQueueState, QueueOpenError> {
+pub(super) fn read_all_segments<D: Disk>(disk: &D) -> Result<RecoveredQueueState, QueueOpenError> {
     let numbers = segment_numbers(disk)?;
     let mut contents = RecoveredQueueState { next: 1, ..RecoveredQueueState::default() };
     let mut headers = Vec::new();
@@ -249,14 +249,14 @@ impl RecoveredQueueState {
                 if let Ok(cursors) = borsh::from_slice::<Vec<ReplicaCursor>>(record.payload) {
                     self.cursors = cursors.into_iter().map(|cursor| (cursor.replica, cursor.next)).collect();
                 } else if let Some(note) = Note::decode(record.payload) {
-                    self.apply_note(note, segment);
+                    self.apply_metadata_record(note, segment);
                 }
             }
         }
     }
 
     /// Applies a metadata record to the recovered state (RELAY-14).
-    fn apply_note(&mut self, note: Note, segment: &mut Segment) {
+    fn apply_metadata_record(&mut self, note: Note, segment: &mut Segment) {
         match note {
             Note::Speaker(client) => segment.current_client = client,
             Note::Progress(ProgressNote { ahead, missing }) => {

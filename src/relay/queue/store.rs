@@ -12,7 +12,9 @@ use super::{
         Note, ProgressNote, QueueSegmentHeader, QueuedRequest, RecordKind, ReplicaCursor, encode_record,
     },
     reading::ReadAheadCache,
-    recovery::{DamagedRange, QueueOpenError, QueueRecovery, RecoveredQueueState, file_name, read_all},
+    recovery::{
+        DamagedRange, QueueOpenError, QueueRecovery, RecoveredQueueState, file_name, read_all_segments,
+    },
     segment::{BodyLocation, Segment},
     stats::{ClientProgress, DeliveryOutcome, DroppedBodies, QueueStatus, ReplicaQueueStatus},
 };
@@ -70,8 +72,8 @@ pub struct RelayQueue<D> {
     /// The number of the newest segment file that the queue tried to create.
     newest: u64,
     cursors_moved: bool,
-    /// Whether per-client progress has changed. The next [`Self::tick`] writes it to disk as a metadata
-    /// record.
+    /// Whether per-client progress has changed. The next [`Self::run_maintenance`] writes it to disk as a
+    /// metadata record.
     progress_moved: bool,
     /// Whether a segment was deleted from the middle of the queue. The next commit records the gap in a
     /// metadata record.
@@ -85,12 +87,12 @@ pub struct RelayQueue<D> {
 
 impl<D: Disk> RelayQueue<D> {
     /// Recovers a queue from disk, or creates a new one. If the disk is readable but not writable, the queue
-    /// opens with [`QueueStatus::broken`] set and retries at each call to [`Self::tick`].
+    /// opens with [`QueueStatus::broken`] set and retries at each call to [`Self::run_maintenance`].
     ///
     /// # Errors
     /// Returns [`QueueOpenError`] if the disk fails during recovery or the format version is unknown.
     pub fn open(mut disk: D, config: QueueConfig) -> Result<(Self, QueueRecovery), QueueOpenError> {
-        let mut contents = read_all(&disk)?;
+        let mut contents = read_all_segments(&disk)?;
         make_durable(&mut disk, &contents)?;
         let mut recovery = contents.report.clone();
         let forgotten = contents.cursors.iter().filter(|(name, _)| !config.replicas.contains(name));
@@ -140,8 +142,8 @@ impl<D: Disk> RelayQueue<D> {
     /// error. The bodies must be within the size limits in `format`.
     ///
     /// # Errors
-    /// Returns [`DiskError`] if a write fails. All commits then fail until a [`tick`](Self::tick) can write
-    /// again (RELAY-6).
+    /// Returns [`DiskError`] if a write fails. All commits then fail until a
+    /// [`run_maintenance`](Self::run_maintenance) can write again (RELAY-6).
     pub fn commit(&mut self, bodies: &[QueuedRequest], now: UnixMillis) -> Result<(), DiskError> {
         if let Some(error) = &self.broken {
             return Err(error.clone());
@@ -156,9 +158,9 @@ impl<D: Disk> RelayQueue<D> {
     }
 
     /// Records the final delivery outcome of a body that a sender took.
-    pub fn settle(&mut self, sender: usize, sequence: u64, outcome: DeliveryOutcome) {
+    pub fn record_outcome(&mut self, sender: usize, sequence: u64, outcome: DeliveryOutcome) {
         let Some(sender) = self.replicas.get_mut(sender) else { return };
-        if !sender.settle(sequence, outcome != DeliveryOutcome::Sent) {
+        if !sender.record_outcome(sequence, outcome != DeliveryOutcome::Sent) {
             return;
         }
         match outcome {
@@ -170,7 +172,7 @@ impl<D: Disk> RelayQueue<D> {
     }
 
     /// Requeues bodies that a sender took. They are handed out again on their client's next turn.
-    pub fn give_back(&mut self, sender: usize, sequences: &[u64]) {
+    pub fn requeue(&mut self, sender: usize, sequences: &[u64]) {
         let Some(sender) = self.replicas.get_mut(sender) else { return };
         for sequence in sequences {
             sender.dropped.bytes += sender.requeue(&self.segments, *sequence);
@@ -179,7 +181,7 @@ impl<D: Disk> RelayQueue<D> {
 
     /// Performs periodic maintenance: deletes expired segments, makes moved cursors durable, and retries
     /// writing after a failure.
-    pub fn tick(&mut self, now: UnixMillis) {
+    pub fn run_maintenance(&mut self, now: UnixMillis) {
         let oldest = now.minus(self.config.max_age);
         while self.segments.len() > 1 && self.segments[0].newest_at < oldest {
             self.drop_segment(0, |dropped| &mut dropped.age);
@@ -225,7 +227,7 @@ impl<D: Disk> RelayQueue<D> {
         };
         QueueStatus {
             lanes: self.replicas.iter().map(sender).collect(),
-            bytes: self.bytes(),
+            bytes: self.total_bytes(),
             segments: self.segments.len() as u64,
             broken: self.broken.clone(),
             committed: self.committed,
@@ -249,7 +251,7 @@ impl<D: Disk> RelayQueue<D> {
         (self.cursors_moved, self.progress_moved) = (true, true);
     }
 
-    pub(super) fn bytes(&self) -> u64 {
+    pub(super) fn total_bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.end).sum()
     }
 
@@ -262,7 +264,7 @@ impl<D: Disk> RelayQueue<D> {
         let mut staged = WriteBatch::default();
         for body in bodies {
             let client = self.clients.assign_slot(&body.speaker, now);
-            self.stage(&mut staged, client, body, now)?;
+            self.add_to_batch(&mut staged, client, body, now)?;
         }
         if self.cursors_moved {
             encode_record(
@@ -275,7 +277,7 @@ impl<D: Disk> RelayQueue<D> {
             );
         }
         if (self.progress_moved && bodies.is_empty()) || self.is_gap_new {
-            self.encode_progress_note(&mut staged.bytes, now);
+            self.encode_progress_record(&mut staged.bytes, now);
         }
         self.append(staged)?;
         if std::mem::take(&mut self.cursors_moved) {
@@ -286,7 +288,7 @@ impl<D: Disk> RelayQueue<D> {
 
     /// Adds a body to the batch under the next sequence number. If the segment is full, first writes the
     /// batch and starts a new segment.
-    pub(super) fn stage(
+    pub(super) fn add_to_batch(
         &mut self,
         staged: &mut WriteBatch,
         client: QueueClient,
@@ -327,7 +329,9 @@ impl<D: Disk> RelayQueue<D> {
         }
         // Do not drop segments for a rewrite. Its source may be the oldest segment, which is deleted right
         // afterwards.
-        while !is_rewrite && self.segments.len() > 1 && self.bytes() + bytes.len() as u64 > self.config.bytes
+        while !is_rewrite
+            && self.segments.len() > 1
+            && self.total_bytes() + bytes.len() as u64 > self.config.bytes
         {
             self.drop_segment(0, |dropped| &mut dropped.bytes);
         }
@@ -365,7 +369,7 @@ impl<D: Disk> RelayQueue<D> {
             &self.cursors(),
             &self.salt,
         );
-        self.encode_progress_note(&mut bytes, UnixMillis::ZERO);
+        self.encode_progress_record(&mut bytes, UnixMillis::ZERO);
         let end = bytes.len() as u64;
         bytes.resize(bytes.len() + capacity, 0);
         let file = file_name(number);
@@ -408,7 +412,7 @@ impl<D: Disk> RelayQueue<D> {
 
     /// Appends a record of per-client delivery progress to `bytes` (RELAY-14), unless the replicas' cursors
     /// already capture all progress.
-    fn encode_progress_note(&mut self, bytes: &mut Vec<u8>, now: UnixMillis) {
+    fn encode_progress_record(&mut self, bytes: &mut Vec<u8>, now: UnixMillis) {
         let end = self.durable + 1;
         let ahead = |sender: &ReplicaBacklog| {
             let (name, cursor) = (sender.name.clone(), sender.cursor(end));
@@ -510,6 +514,18 @@ fn count_bodies_from(segments: &[Segment], cursor: u64) -> u64 {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl<D: Disk> RelayQueue<D> {
+    pub fn settle(&mut self, sender: usize, sequence: u64, outcome: DeliveryOutcome) {
+        self.record_outcome(sender, sequence, outcome);
+    }
+
+    pub fn give_back(&mut self, sender: usize, sequences: &[u64]) {
+        self.requeue(sender, sequences);
+    }
+
+    pub fn tick(&mut self, now: UnixMillis) {
+        self.run_maintenance(now);
+    }
+
     #[must_use]
     pub const fn durable(&self) -> u64 {
         self.newest_durable_sequence()

@@ -41,7 +41,7 @@ fn open(disk: &MemoryDisk, bytes: u64) -> (RelayQueue<MemoryDisk>, QueueRecovery
 }
 
 /// Returns the protocol of the test body with this number.
-fn protocol(number: usize) -> IngestProtocol {
+fn protocol_of_body(number: usize) -> IngestProtocol {
     IngestProtocol::ALL[number % IngestProtocol::ALL.len()]
 }
 
@@ -50,7 +50,7 @@ fn body(number: usize) -> QueuedRequest {
     let body = number.to_string().repeat(number * 37 % 60).into_bytes();
     QueuedRequest {
         speaker: QueueClient::default(),
-        protocol: protocol(number),
+        protocol: protocol_of_body(number),
         content_type: "application/json".to_owned(),
         content_encoding,
         body,
@@ -66,18 +66,18 @@ fn take<D: Disk>(queue: &mut RelayQueue<D>, sender: usize, most: usize) -> Vec<Q
     queue.take(sender, take_limits(most, u64::MAX), NOW).expect("the disk works")
 }
 
-fn bodies(taken: Vec<QueueEntry>) -> Vec<QueuedRequest> {
+fn into_requests(taken: Vec<QueueEntry>) -> Vec<QueuedRequest> {
     taken.into_iter().map(|taken| taken.kept).collect()
 }
 
-fn settle<D: Disk>(queue: &mut RelayQueue<D>, sender: usize, taken: &[QueueEntry]) {
+fn mark_delivered<D: Disk>(queue: &mut RelayQueue<D>, sender: usize, taken: &[QueueEntry]) {
     for body in taken {
-        queue.settle(sender, body.sequence, DeliveryOutcome::Sent);
+        queue.record_outcome(sender, body.sequence, DeliveryOutcome::Sent);
     }
 }
 
 /// Commits the test bodies in `range`, `batch` at a time.
-fn fill(queue: &mut RelayQueue<MemoryDisk>, range: Range<usize>, batch: usize) {
+fn commit_test_bodies(queue: &mut RelayQueue<MemoryDisk>, range: Range<usize>, batch: usize) {
     let all: Vec<QueuedRequest> = range.map(body).collect();
     for bodies in all.chunks(batch) {
         queue.commit(bodies, NOW).expect("the disk works");
@@ -87,10 +87,10 @@ fn fill(queue: &mut RelayQueue<MemoryDisk>, range: Range<usize>, batch: usize) {
 #[test]
 fn a_body_that_a_replica_refuses_counts_as_lost_for_that_replica_only() {
     let (mut queue, _) = open(&MemoryDisk::default(), LARGE_QUEUE_BYTES);
-    fill(&mut queue, 0..1, 1);
+    commit_test_bodies(&mut queue, 0..1, 1);
     for (sender, outcome, lost) in [(0, DeliveryOutcome::Refused, 1), (1, DeliveryOutcome::Sent, 0)] {
         let sequence = take(&mut queue, sender, 1)[0].sequence;
-        queue.settle(sender, sequence, outcome);
+        queue.record_outcome(sender, sequence, outcome);
         assert_eq!(queue.progress(sender).iter().map(|client| client.lost).sum::<u64>(), lost);
     }
 }
@@ -99,24 +99,24 @@ fn a_body_that_a_replica_refuses_counts_as_lost_for_that_replica_only() {
 fn each_replica_gets_every_body_in_order_and_delivered_segments_are_removed() {
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, LARGE_QUEUE_BYTES.min(16 * 1_000));
-    fill(&mut queue, 0..40, 3);
+    commit_test_bodies(&mut queue, 0..40, 3);
     let all: Vec<QueuedRequest> = (0..40).map(body).collect();
-    assert!(disk.names().len() > 5, "{:?}", disk.names());
+    assert!(disk.file_names().len() > 5, "{:?}", disk.file_names());
     assert_eq!(queue.status().lanes[0].lag.bodies, 40);
 
     let mut first = Vec::new();
     while let [taken] = &take(&mut queue, 0, 1)[..] {
-        queue.settle(0, taken.sequence, DeliveryOutcome::Sent);
+        queue.record_outcome(0, taken.sequence, DeliveryOutcome::Sent);
         first.push(taken.kept.clone());
     }
     assert_eq!(first, all);
-    assert!(disk.names().len() > 5, "the other replica still needs all segments");
+    assert!(disk.file_names().len() > 5, "the other replica still needs all segments");
     let second = take(&mut queue, 1, usize::MAX);
-    assert_eq!(bodies(second.clone()), all);
+    assert_eq!(into_requests(second.clone()), all);
     assert_eq!(queue.status().lanes[1].lag.bodies, 40, "unsettled bodies count as lag");
-    settle(&mut queue, 1, &second);
-    queue.tick(NOW);
-    assert_eq!(disk.names().len(), 1);
+    mark_delivered(&mut queue, 1, &second);
+    queue.run_maintenance(NOW);
+    assert_eq!(disk.file_names().len(), 1);
     let status = queue.status();
     for sender in &status.lanes {
         assert_eq!(
@@ -131,15 +131,15 @@ fn each_replica_gets_every_body_in_order_and_delivered_segments_are_removed() {
 fn crash_states_between(before: &MemoryDisk, after: &MemoryDisk) -> Vec<MemoryDisk> {
     let mut states = vec![before.copy()];
     let written = before.copy();
-    for name in after.names() {
-        let old = if before.names().contains(&name) { before.bytes(&name).len() } else { 0 };
-        let new = after.bytes(&name);
+    for name in after.file_names() {
+        let old = if before.file_names().contains(&name) { before.file_contents(&name).len() } else { 0 };
+        let new = after.file_contents(&name);
         for end in old..=new.len() {
             let state = written.copy();
-            state.put(&name, new[..end].to_vec());
+            state.overwrite_file(&name, new[..end].to_vec());
             states.push(state);
         }
-        written.put(&name, new);
+        written.overwrite_file(&name, new);
     }
     states
 }
@@ -150,12 +150,12 @@ fn acknowledged_bodies_survive_a_kill_at_any_byte() {
     let (mut queue, _) = open(&disk, SMALL_QUEUE_BYTES);
     for (number, batch) in [(0, 4), (4, 1), (5, 3), (8, 5)] {
         let before = disk.copy();
-        fill(&mut queue, number..number + batch, batch);
+        commit_test_bodies(&mut queue, number..number + batch, batch);
         for (cut, state) in crash_states_between(&before, &disk).into_iter().enumerate() {
             let (mut again, recovery) = open(&state, SMALL_QUEUE_BYTES);
             assert_eq!((&recovery.damage, recovery.lost_bodies), (&vec![], 0), "cut {cut} of {number}");
             for sender in 0..2 {
-                let found = bodies(take(&mut again, sender, usize::MAX));
+                let found = into_requests(take(&mut again, sender, usize::MAX));
                 assert!(found.len() >= number, "cut {cut}: {} of {number}", found.len());
                 assert_eq!(found, (0..found.len()).map(body).collect::<Vec<_>>(), "cut {cut} of {number}");
             }
@@ -163,7 +163,7 @@ fn acknowledged_bodies_survive_a_kill_at_any_byte() {
             drop(again);
             let (mut again, recovery) = open(&state, SMALL_QUEUE_BYTES);
             assert_eq!((recovery.torn_bytes, recovery.lost_bodies), (0, 0));
-            assert_eq!(bodies(take(&mut again, 1, usize::MAX)).last(), Some(&body(99)));
+            assert_eq!(into_requests(take(&mut again, 1, usize::MAX)).last(), Some(&body(99)));
         }
     }
 }
@@ -188,7 +188,7 @@ fn a_disk_that_fails_at_any_operation_and_a_crash_lose_nothing_that_was_acknowle
                 }
                 assert_eq!(queue.is_broken(), queue.status().broken.is_some());
                 if number % 3 == 2 {
-                    queue.tick(NOW);
+                    queue.run_maintenance(NOW);
                     assert!(!queue.is_broken(), "the queue is writable again");
                 }
             }
@@ -197,36 +197,36 @@ fn a_disk_that_fails_at_any_operation_and_a_crash_lose_nothing_that_was_acknowle
             copy.crash(torn);
             let (mut again, recovery) = open(&copy, SMALL_QUEUE_BYTES);
             assert_eq!(recovery.lost_bodies, 0);
-            let found = bodies(take(&mut again, 0, usize::MAX));
+            let found = into_requests(take(&mut again, 0, usize::MAX));
             let kept: Vec<QueuedRequest> =
                 found.iter().filter(|body| acknowledged.contains(body)).cloned().collect();
             assert_eq!(kept, acknowledged, "fails after {fails_after}, {torn:?}");
             disk.fail_after(usize::MAX);
-            let live = bodies(take(&mut queue, 1, usize::MAX));
+            let live = into_requests(take(&mut queue, 1, usize::MAX));
             assert_eq!(live, acknowledged, "fails after {fails_after}");
         }
     }
 }
 
 #[test]
-fn damage_to_any_byte_costs_at_most_the_body_that_it_is_in_and_is_counted() {
+fn a_corrupt_byte_loses_at_most_one_body_and_the_loss_is_counted() {
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, SMALL_QUEUE_BYTES);
-    fill(&mut queue, 0..9, 2);
-    let newest = disk.names().pop().expect("there are files");
-    for name in disk.names() {
-        let sound = disk.bytes(&name);
+    commit_test_bodies(&mut queue, 0..9, 2);
+    let newest = disk.file_names().pop().expect("there are files");
+    for name in disk.file_names() {
+        let sound = disk.file_contents(&name);
         for at in 0..sound.len() {
             let rotten = disk.copy();
             let mut bytes = sound.clone();
             bytes[at] ^= 0x10;
-            rotten.put(&name, bytes);
+            rotten.overwrite_file(&name, bytes);
             let (mut again, recovery) = match RelayQueue::open(rotten, config(SMALL_QUEUE_BYTES)) {
                 Ok(opened) => opened,
                 Err(QueueOpenError::Version { .. }) if (16..20).contains(&at) => continue,
                 Err(error) => panic!("byte {at} of {name}: {error}"),
             };
-            let found = bodies(take(&mut again, 0, usize::MAX));
+            let found = into_requests(take(&mut again, 0, usize::MAX));
             assert!(found.len() >= 8, "byte {at} of {name}: {} bodies", found.len());
             let missing = 9 - found.len() as u64;
             let is_torn = recovery.torn_bytes > 0;
@@ -245,12 +245,12 @@ fn damage_after_startup_is_skipped_and_counted_per_replica() {
     let (mut queue, _) = open(&disk, LARGE_QUEUE_BYTES);
     let large = QueuedRequest { body: vec![b'x'; 400_000], ..body(1) };
     queue.commit(&[body(1), large, body(2), body(4)], NOW).expect("the disk works");
-    let name = disk.names().pop().expect("there is a file");
-    let mut bytes = disk.bytes(&name);
+    let name = disk.file_names().pop().expect("there is a file");
+    let mut bytes = disk.file_contents(&name);
     bytes[200_000] ^= 1;
-    disk.put(&name, bytes);
-    assert_eq!(bodies(take(&mut queue, 0, 2)), [body(1), body(2)]);
-    assert_eq!(bodies(take(&mut queue, 0, 2)), [body(4)]);
+    disk.overwrite_file(&name, bytes);
+    assert_eq!(into_requests(take(&mut queue, 0, 2)), [body(1), body(2)]);
+    assert_eq!(into_requests(take(&mut queue, 0, 2)), [body(4)]);
     let status = queue.status();
     assert_eq!((status.lanes[0].dropped.damage, status.lanes[1].dropped.damage), (1, 0));
     assert_eq!(status.lanes[0].lag.bodies, 3);
@@ -307,7 +307,7 @@ impl Disk for BadSectorDisk {
 fn long_body(number: usize) -> QueuedRequest {
     QueuedRequest {
         speaker: QueueClient::default(),
-        protocol: protocol(number),
+        protocol: protocol_of_body(number),
         content_type: "application/json".to_owned(),
         content_encoding: None,
         body: vec![b'0'; 1_000 + number],
@@ -320,7 +320,7 @@ fn queue_on_bad_sector_disk() -> (BadSectorDisk, RelayQueue<BadSectorDisk>, Stri
     let (mut queue, _) = RelayQueue::open(disk.clone(), config(LARGE_QUEUE_BYTES)).expect("it is new");
     let all: Vec<QueuedRequest> = (0..60).map(long_body).collect();
     queue.commit(&all, NOW).expect("the disk works");
-    let file = disk.disk.names().pop().expect("there is one");
+    let file = disk.disk.file_names().pop().expect("there is one");
     (disk, queue, file)
 }
 
@@ -339,8 +339,8 @@ fn an_unreadable_sector_is_reported_and_loses_only_its_bodies() {
         assert!((1..=6).contains(&lost), "{lost}");
         assert_eq!(queue.status().lanes[sender].dropped.damage, lost);
         assert_eq!(queue.status().lanes[sender].lag.bodies, taken.len() as u64);
-        settle(&mut queue, sender, &taken);
-        given.push(bodies(taken));
+        mark_delivered(&mut queue, sender, &taken);
+        given.push(into_requests(taken));
     }
     assert_eq!(given[0], given[1], "the second replica skips the sector without retrying");
     assert_eq!((given[0].first(), given[0].last()), (Some(&long_body(0)), Some(&long_body(59))));
@@ -348,7 +348,7 @@ fn an_unreadable_sector_is_reported_and_loses_only_its_bodies() {
     assert!(status.read_failures >= 3, "{status:?}");
     assert_eq!(status.unreadable, Some(DamagedRange { file, offset: 20_480, bytes: 4_096 }));
     queue.commit(&[body(1)], NOW).expect("the disk works");
-    assert_eq!(bodies(take(&mut queue, 0, usize::MAX)), [body(1)]);
+    assert_eq!(into_requests(take(&mut queue, 0, usize::MAX)), [body(1)]);
     assert_eq!(queue.status().lanes[0].lag.bodies, 1);
 }
 
@@ -392,38 +392,38 @@ fn client_bytes_are_never_mistaken_for_records() {
     let salt = Salt::new([8; 16]);
     let (mut theirs, _) = RelayQueue::open(other.clone(), QueueConfig { salt, ..config(LARGE_QUEUE_BYTES) })
         .expect("it is new");
-    fill(&mut theirs, 0..5, 5);
-    let forged = other.bytes(&other.names()[0]);
+    commit_test_bodies(&mut theirs, 0..5, 5);
+    let forged = other.file_contents(&other.file_names()[0]);
 
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, LARGE_QUEUE_BYTES);
     queue.commit(&[QueuedRequest { body: forged, ..body(0) }, body(2)], NOW).expect("the disk works");
-    let name = disk.names().pop().expect("there is a file");
-    let mut bytes = disk.bytes(&name);
+    let name = disk.file_names().pop().expect("there is a file");
+    let mut bytes = disk.file_contents(&name);
     // Destroy the first body's record header, so that recovery scans through its payload.
     let start = bytes.windows(4).skip(200).position(|run| run == b"QrR\x01").expect("records follow") + 200;
     bytes[start..start + 20].fill(0);
-    disk.put(&name, bytes);
+    disk.overwrite_file(&name, bytes);
     let (mut again, recovery) = open(&disk, LARGE_QUEUE_BYTES);
     assert_eq!(recovery.lost_bodies, 1);
-    assert_eq!(bodies(take(&mut again, 0, usize::MAX)), [body(2)]);
+    assert_eq!(into_requests(take(&mut again, 0, usize::MAX)), [body(2)]);
 }
 
 #[test]
 fn an_unknown_format_version_is_rejected_with_a_suggested_fix() {
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, LARGE_QUEUE_BYTES);
-    fill(&mut queue, 0..2, 1);
-    let name = disk.names()[0].clone();
-    let mut bytes = disk.bytes(&name);
+    commit_test_bodies(&mut queue, 0..2, 1);
+    let name = disk.file_names()[0].clone();
+    let mut bytes = disk.file_contents(&name);
     bytes[16] = 1;
-    disk.put(&name, bytes);
+    disk.overwrite_file(&name, bytes);
     let refused =
         RelayQueue::open(disk.clone(), config(LARGE_QUEUE_BYTES)).map(drop).expect_err("it is of version 1");
     let reported = refused.to_string();
     assert!(reported.starts_with(&format!("{name} has format version 1")), "{reported}");
     assert!(reported.contains("start the version of quorate that wrote it"), "{reported}");
-    assert_eq!(disk.names(), [name], "nothing was touched");
+    assert_eq!(disk.file_names(), [name], "nothing was touched");
 }
 
 #[test]
@@ -432,10 +432,10 @@ fn a_full_queue_drops_the_oldest_bodies_and_counts_them_for_lagging_replicas() {
     let (mut queue, _) = open(&disk, SMALL_QUEUE_BYTES);
     let mut sent = 0;
     for number in 0..400 {
-        fill(&mut queue, number..number + 1, 1);
+        commit_test_bodies(&mut queue, number..number + 1, 1);
         let taken = take(&mut queue, 0, usize::MAX);
         sent += taken.len() as u64;
-        settle(&mut queue, 0, &taken);
+        mark_delivered(&mut queue, 0, &taken);
         assert!(queue.status().bytes <= SMALL_QUEUE_BYTES, "{:?}", queue.status());
     }
     let status = queue.status();
@@ -443,7 +443,7 @@ fn a_full_queue_drops_the_oldest_bodies_and_counts_them_for_lagging_replicas() {
     assert_eq!((sent, keen.sent, keen.dropped.total(), keen.lag.bodies), (400, 400, 0, 0));
     assert!(away.dropped.bytes > 100, "{away:?}");
     assert_eq!(away.dropped.bytes + away.lag.bodies, 400);
-    let rest = bodies(take(&mut queue, 1, usize::MAX));
+    let rest = into_requests(take(&mut queue, 1, usize::MAX));
     let first = 400 - rest.len();
     assert_eq!(rest, (first..400).map(body).collect::<Vec<_>>(), "the newest are there");
     assert_eq!(queue.status().lanes[1].lag.bodies, rest.len() as u64);
@@ -453,17 +453,17 @@ fn a_full_queue_drops_the_oldest_bodies_and_counts_them_for_lagging_replicas() {
 fn expired_bodies_are_dropped_and_counted_even_without_a_read() {
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, SMALL_QUEUE_BYTES);
-    fill(&mut queue, 0..10, 2);
+    commit_test_bodies(&mut queue, 0..10, 2);
     let later = NOW.plus(Millis::from_secs(500));
     queue.commit(&[body(50)], later).expect("the disk works");
-    let files = disk.names().len();
+    let files = disk.file_names().len();
     let too_late = NOW.plus(Millis::from_secs(601));
-    queue.tick(too_late);
-    assert!(disk.names().len() < files, "whole segments were deleted");
+    queue.run_maintenance(too_late);
+    assert!(disk.file_names().len() < files, "whole segments were deleted");
     let dropped = queue.status().lanes[0].dropped.age;
     assert!(dropped > 0);
     let taken = queue.take(0, take_limits(usize::MAX, u64::MAX), too_late).expect("the disk works");
-    assert_eq!(bodies(taken), [body(50)]);
+    assert_eq!(into_requests(taken), [body(50)]);
     let status = queue.status();
     assert_eq!(status.lanes[0].dropped.age, 10);
     assert_eq!(status.lanes[1].dropped.age + status.lanes[1].lag.bodies, 11);
@@ -474,21 +474,21 @@ fn expired_bodies_are_dropped_and_counted_even_without_a_read() {
 fn delivery_resumes_at_the_durable_cursor() {
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, SMALL_QUEUE_BYTES);
-    fill(&mut queue, 0..12, 4);
+    commit_test_bodies(&mut queue, 0..12, 4);
     let taken = take(&mut queue, 0, 8);
-    settle(&mut queue, 0, &taken[..5]);
-    settle(&mut queue, 0, &taken[6..]);
-    queue.tick(NOW);
+    mark_delivered(&mut queue, 0, &taken[..5]);
+    mark_delivered(&mut queue, 0, &taken[6..]);
+    queue.run_maintenance(NOW);
     let (mut again, recovery) = open(&disk.copy(), SMALL_QUEUE_BYTES);
     assert_eq!((recovery.bodies, recovery.waiting), (12, 12));
     assert_eq!(again.status().lanes[0].lag.bodies, 7);
-    let rest = bodies(take(&mut again, 0, usize::MAX));
+    let rest = into_requests(take(&mut again, 0, usize::MAX));
     assert_eq!(rest, (5..12).map(body).collect::<Vec<_>>(), "from the first body that was not settled");
     assert_eq!(take(&mut again, 1, usize::MAX).len(), 12);
 
-    settle(&mut queue, 0, &taken[5..6]);
+    mark_delivered(&mut queue, 0, &taken[5..6]);
     let rest = take(&mut queue, 0, usize::MAX);
-    settle(&mut queue, 0, &rest);
+    mark_delivered(&mut queue, 0, &rest);
     let (mut again, _) = open(&disk.copy(), SMALL_QUEUE_BYTES);
     assert_eq!(
         take(&mut again, 0, usize::MAX).len(),
@@ -501,15 +501,15 @@ fn delivery_resumes_at_the_durable_cursor() {
 fn a_new_replica_starts_at_the_oldest_body_and_a_removed_one_is_reported() {
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, SMALL_QUEUE_BYTES);
-    fill(&mut queue, 0..12, 4);
+    commit_test_bodies(&mut queue, 0..12, 4);
     let taken = take(&mut queue, 0, 9);
-    settle(&mut queue, 0, &taken);
-    queue.tick(NOW);
+    mark_delivered(&mut queue, 0, &taken);
+    queue.run_maintenance(NOW);
     drop(queue);
     let other = QueueConfig { replicas: vec!["r0".to_owned(), "r2".to_owned()], ..config(SMALL_QUEUE_BYTES) };
     let (mut queue, recovery) = RelayQueue::open(disk.clone(), other.clone()).expect("the queue is sound");
     assert_eq!(recovery.forgotten, [("r1".to_owned(), 12)]);
-    assert_eq!(bodies(take(&mut queue, 0, usize::MAX)), (9..12).map(body).collect::<Vec<_>>());
+    assert_eq!(into_requests(take(&mut queue, 0, usize::MAX)), (9..12).map(body).collect::<Vec<_>>());
     assert_eq!(take(&mut queue, 1, usize::MAX).len(), 12);
     drop(queue);
     let (_, recovery) = RelayQueue::open(disk, other).expect("the queue is sound");
@@ -517,20 +517,20 @@ fn a_new_replica_starts_at_the_oldest_body_and_a_removed_one_is_reported() {
 }
 
 #[test]
-fn many_starts_leave_no_empty_files_behind() {
+fn repeated_restarts_leave_no_empty_segment_files() {
     let disk = MemoryDisk::default();
     for _ in 0..5 {
         let (mut queue, _) = open(&disk, SMALL_QUEUE_BYTES);
         let taken = take(&mut queue, 0, usize::MAX);
         assert!(taken.is_empty());
     }
-    assert_eq!(disk.names().len(), 1);
+    assert_eq!(disk.file_names().len(), 1);
     let (mut queue, _) = open(&disk, SMALL_QUEUE_BYTES);
-    fill(&mut queue, 0..1, 1);
+    commit_test_bodies(&mut queue, 0..1, 1);
     for _ in 0..5 {
         drop(open(&disk, SMALL_QUEUE_BYTES));
     }
-    assert_eq!(disk.names().len(), 2, "the one with the body and the newest");
+    assert_eq!(disk.file_names().len(), 2, "the one with the body and the newest");
 }
 
 /// A deterministic pseudo-random number generator.
@@ -544,7 +544,7 @@ impl TestRng {
 }
 
 #[test]
-fn acknowledged_bodies_are_redelivered_until_settled_despite_failures_and_crashes() {
+fn acknowledged_bodies_are_resent_until_delivered_despite_failures_and_crashes() {
     for seed in 0..150 {
         let (mut dice, disk) = (TestRng(seed), MemoryDisk::default());
         let bytes = 16 * 2_000;
@@ -572,10 +572,10 @@ fn acknowledged_bodies_are_redelivered_until_settled_despite_failures_and_crashe
                 6..=8 if !held[sender].is_empty() => {
                     let chosen = dice.next_below(held[sender].len());
                     let body = held[sender].swap_remove(chosen);
-                    queue.settle(sender, body.sequence, DeliveryOutcome::Sent);
+                    queue.record_outcome(sender, body.sequence, DeliveryOutcome::Sent);
                     settled[sender].push(body.kept);
                 }
-                9 => queue.tick(NOW),
+                9 => queue.run_maintenance(NOW),
                 10 => disk.fail_after(dice.next_below(9)),
                 11 if dice.next_below(3) == 0 => {
                     let torn = match dice.next_below(3) {
@@ -595,9 +595,9 @@ fn acknowledged_bodies_are_redelivered_until_settled_despite_failures_and_crashe
         }
         disk.crash(UnsyncedDataLoss::Prefix(0));
         let (mut queue, recovery) = open(&disk, bytes);
-        assert_eq!(recovery.lost_bodies, 0, "seed {seed}: {recovery:?} {:?}", disk.names());
+        assert_eq!(recovery.lost_bodies, 0, "seed {seed}: {recovery:?} {:?}", disk.file_names());
         for (sender, settled) in settled.iter().enumerate() {
-            let given = bodies(take(&mut queue, sender, usize::MAX));
+            let given = into_requests(take(&mut queue, sender, usize::MAX));
             let lost: Vec<&QueuedRequest> =
                 acknowledged.iter().filter(|body| !settled.contains(body) && !given.contains(body)).collect();
             assert!(lost.is_empty(), "seed {seed}, replica {sender}: {lost:?}");
@@ -637,7 +637,7 @@ fn limits_excluding(bodies: usize, clients: &[&str]) -> TakeLimits {
 }
 
 #[test]
-fn a_body_waits_at_most_one_turn_per_client() {
+fn clients_are_served_round_robin_one_body_at_a_time() {
     let mut waited = 0;
     for seed in 0..60 {
         let (mut dice, disk) = (TestRng(seed), MemoryDisk::default());
@@ -661,11 +661,11 @@ fn a_body_waits_at_most_one_turn_per_client() {
                 }
                 2 if !held.is_empty() => {
                     let body = held.swap_remove(dice.next_below(held.len()));
-                    queue.give_back(0, &[body.sequence]);
+                    queue.requeue(0, &[body.sequence]);
                 }
                 3 if !held.is_empty() => {
                     let body = held.swap_remove(dice.next_below(held.len()));
-                    queue.settle(0, body.sequence, DeliveryOutcome::Sent);
+                    queue.record_outcome(0, body.sequence, DeliveryOutcome::Sent);
                 }
                 _ => {
                     let wanted = limits_excluding(1 + dice.next_below(4), &[loud.as_str()]);
@@ -678,7 +678,7 @@ fn a_body_waits_at_most_one_turn_per_client() {
                         let so_far = turns.map(|turns| turns + 1);
                         assert!(so_far <= Some(others.len() + 1), "seed {seed}, step {step}: {so_far:?}");
                         if body.kept.speaker == QueueClient::named(QUIET_CLIENT) {
-                            queue.settle(0, body.sequence, DeliveryOutcome::Sent);
+                            queue.record_outcome(0, body.sequence, DeliveryOutcome::Sent);
                             turns = None;
                             waited += 1;
                         } else {
@@ -700,14 +700,14 @@ fn requeued_bodies_stay_on_disk_and_are_handed_out_first() {
     let flood: Vec<QueuedRequest> = (0..9).map(|number| client_body(BUSY_CLIENT, number)).collect();
     queue.commit(&flood, NOW).expect("the disk works");
     let taken = take(&mut queue, 0, 5);
-    settle(&mut queue, 0, &taken[..1]);
+    mark_delivered(&mut queue, 0, &taken[..1]);
     // The last requeued body may have caused the failure, so another body is handed out first.
-    queue.give_back(0, &[taken[3].sequence, taken[1].sequence]);
+    queue.requeue(0, &[taken[3].sequence, taken[1].sequence]);
     assert_eq!(queue.status().lanes[0].lag.bodies, 8);
     queue.commit(&[client_body(QUIET_CLIENT, 0)], NOW).expect("the disk works");
     let others = queue.take(0, limits_excluding(usize::MAX, &[BUSY_CLIENT]), NOW).expect("the disk works");
-    assert_eq!(bodies(others), [client_body(QUIET_CLIENT, 0)]);
-    let again = bodies(take(&mut queue, 0, usize::MAX));
+    assert_eq!(into_requests(others), [client_body(QUIET_CLIENT, 0)]);
+    let again = into_requests(take(&mut queue, 0, usize::MAX));
     assert_eq!(again, [3, 1, 5, 6, 7, 8].map(|number| client_body(BUSY_CLIENT, number)));
 }
 
@@ -721,8 +721,8 @@ fn per_client_progress_survives_a_restart() {
             .expect("the disk works");
     }
     let sent = queue.take(0, limits_excluding(20, &[BUSY_CLIENT]), NOW).expect("the disk works");
-    settle(&mut queue, 0, &sent);
-    queue.tick(NOW);
+    mark_delivered(&mut queue, 0, &sent);
+    queue.run_maintenance(NOW);
     let (mut again, recovery) = open(&disk.copy(), MEDIUM_QUEUE_BYTES);
     assert_eq!((recovery.lost_bodies, &recovery.damage), (0, &vec![]));
     for (sender, first) in [(0, sent.len()), (1, 0)] {
@@ -753,7 +753,7 @@ fn a_full_queue_drops_only_the_bodies_of_the_client_that_fills_it() {
             queue.commit(&[client_body(QUIET_CLIENT, number / 40)], NOW).expect("the disk works");
         }
         let taken = take(&mut queue, 0, usize::MAX);
-        settle(&mut queue, 0, &taken);
+        mark_delivered(&mut queue, 0, &taken);
         sent.extend(taken);
         assert!(queue.status().bytes <= MEDIUM_QUEUE_BYTES, "{:?}", queue.status());
     }
@@ -763,7 +763,7 @@ fn a_full_queue_drops_only_the_bodies_of_the_client_that_fills_it() {
         "the healthy replica gets each body once"
     );
     assert_eq!(filter_by_client(&sent, BUSY_CLIENT), client_bodies(BUSY_CLIENT, 0..600));
-    queue.tick(NOW);
+    queue.run_maintenance(NOW);
     let away = queue.status().lanes[1];
     assert_eq!((away.dropped.bytes + away.lag.bodies, away.dropped.damage), (615, 0), "{away:?}");
     let (again, recovery) = open(&disk.copy(), MEDIUM_QUEUE_BYTES);
@@ -774,8 +774,8 @@ fn a_full_queue_drops_only_the_bodies_of_the_client_that_fills_it() {
         assert!((30..120).contains(&loud.len()), "{}", loud.len());
         assert!(loud.ends_with(&client_bodies(BUSY_CLIENT, 570..600)), "the newest are there");
         assert_eq!(filter_by_client(&given, QUIET_CLIENT), client_bodies(QUIET_CLIENT, 0..15));
-        settle(&mut queue, 1, &given);
-        queue.tick(NOW);
+        mark_delivered(&mut queue, 1, &given);
+        queue.run_maintenance(NOW);
         assert_eq!(queue.status().lanes[1].lag, Default::default());
     }
 }
@@ -797,12 +797,12 @@ fn every_body_in_a_full_queue_is_handed_out_or_counted_as_dropped() {
                 0 => held.extend(take(&mut queue, 1, 3)),
                 1 if !held.is_empty() => {
                     let body = held.swap_remove(dice.next_below(held.len()));
-                    queue.give_back(1, &[body.sequence]);
+                    queue.requeue(1, &[body.sequence]);
                 }
                 _ => {}
             }
         }
-        held.iter().for_each(|body| queue.give_back(1, &[body.sequence]));
+        held.iter().for_each(|body| queue.requeue(1, &[body.sequence]));
         let sender = queue.status().lanes[1];
         assert_eq!(sender.dropped.total() + sender.lag.bodies, committed as u64, "seed {seed}: {sender:?}");
         let given = take(&mut queue, 1, usize::MAX);
@@ -821,10 +821,10 @@ fn the_previous_release_reads_every_body_and_cursor_and_skips_metadata_records()
         )
         .expect("the disk works");
     let sent = queue.take(0, limits_excluding(1, &[BUSY_CLIENT]), NOW).expect("the disk works");
-    settle(&mut queue, 0, &sent);
-    queue.tick(NOW);
-    let name = disk.names().pop().expect("there is a file");
-    let bytes = disk.bytes(&name);
+    mark_delivered(&mut queue, 0, &sent);
+    queue.run_maintenance(NOW);
+    let name = disk.file_names().pop().expect("there is a file");
+    let bytes = disk.file_contents(&name);
     let header = QueueSegmentHeader::decode(&bytes).expect("it is one");
     let (mut bodies, mut cursors, mut notes) = (Vec::new(), Vec::new(), 0);
     for found in RecordScanner::new(&bytes[SEGMENT_HEADER_BYTES..], &header.salt) {
@@ -844,7 +844,7 @@ fn the_previous_release_reads_every_body_and_cursor_and_skips_metadata_records()
 fn a_queue_written_by_the_released_version_opens_without_loss() {
     let written = include_bytes!("../../../tests/data/released/41e5dad/0000000000000001.relay");
     let disk = MemoryDisk::default();
-    disk.put("0000000000000001.relay", written.to_vec());
+    disk.overwrite_file("0000000000000001.relay", written.to_vec());
     let (mut queue, recovery) = open(&disk, LARGE_QUEUE_BYTES);
     assert_eq!(recovery, QueueRecovery { bodies: 4, waiting: 4, ..QueueRecovery::default() });
     let mut given = |sender| {

@@ -12,7 +12,7 @@ use quorate_api::routes;
 use quorate_types::Envelope;
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route(routes::ADVICE, get(get_advice))
+    Router::new().route(routes::ADVICE, get(get_shadow_plans))
 }
 
 #[cfg(test)]
@@ -36,7 +36,7 @@ struct PolicyAdviceResponse {
     envelope: Envelope,
 }
 
-async fn get_advice(State(api): State<AgentApi>) -> Json<AllAdvice> {
+async fn get_shadow_plans(State(api): State<AgentApi>) -> Json<AllAdvice> {
     let feed = api.feed.borrow();
     let newest = feed.advice().map(|(policy, advice)| PolicyAdviceResponse {
         policy: policy.to_owned(),
@@ -59,7 +59,7 @@ mod tests {
     };
     use quorate_types::CycleNumber;
 
-    fn certified_advice(cycle: u64) -> Certified<Advice> {
+    fn certified_shadow_plan(cycle: u64) -> Certified<Advice> {
         let advice = Advice::new(Plan { seq: CycleNumber::new(cycle), ..plan() });
         let envelope = signed_envelope(ADVICE_TYPE, advice.to_bytes(), &replica_keys());
         Certified::verify(&envelope, &committee()).expect("a quorum signed it")
@@ -70,11 +70,10 @@ mod tests {
         let replica = ApiHarness::new();
         replica.update_feed(|feed| {
             for (policy, cycle) in [("b", 3), ("a", 7), ("a", 6)] {
-                feed.publish_advice(policy, certified_advice(cycle));
+                feed.publish_advice(policy, certified_shadow_plan(cycle));
             }
         });
-        let line =
-            |policy: &str, cycle| json!({"policy": policy, "envelope": certified_advice(cycle).envelope()});
+        let line = |policy: &str, cycle| json!({"policy": policy, "envelope": certified_shadow_plan(cycle).envelope()});
         let expected = json!({"advice": [line("a", 7), line("b", 3)]});
         assert_eq!(replica.get("/v1/advice").await, (StatusCode::OK, expected));
         replica.update_feed(|feed| feed.retain_advice_for(&[]));

@@ -179,7 +179,7 @@ impl AgentActivity {
 
     /// Returns the time of the last request or report from this target's agent.
     #[must_use]
-    pub fn last_asked(&self, target: &TargetId) -> Option<UnixMillis> {
+    pub fn last_request_time(&self, target: &TargetId) -> Option<UnixMillis> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).last_seen(target)
     }
 
@@ -197,6 +197,15 @@ impl AgentActivity {
         let received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let unheard = unheard.map(|unheard| received.unnamed.map_or(unheard, |unnamed| unnamed.max(unheard)));
         received.last_seen(target).or(unheard).filter(|last| now.since(*last) >= SILENT_AFTER)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl AgentActivity {
+    #[must_use]
+    pub fn last_asked(&self, target: &TargetId) -> Option<UnixMillis> {
+        self.last_request_time(target)
     }
 }
 
@@ -231,7 +240,7 @@ mod tests {
             received.silent_since(&target, unheard.map(UnixMillis::new), UnixMillis::new(now))
         };
         assert_eq!(
-            received.last_asked(&TargetId::new("airflow/pool").expect("a name")),
+            received.last_request_time(&TargetId::new("airflow/pool").expect("a name")),
             Some(UnixMillis::new(1_000))
         );
         assert_eq!(since("airflow/pool", Some(0), 60_999), None);
@@ -260,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_is_outdated_only_for_rules_above_those_it_states() {
+    fn an_agent_is_outdated_only_for_rules_newer_than_the_version_it_declares() {
         let received = AgentActivity::default();
         received.record_supported_rules(
             &headers(&[(TARGET_HEADER, "pool"), (RULES_HEADER, "2")]),
@@ -272,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn other_programs_do_not_count_as_unnamed_agents() {
+    fn clients_that_are_not_agents_do_not_count_as_anonymous_agents() {
         let (received, now) = (AgentActivity::default(), UnixMillis::new(0));
         received.record_supported_rules(&HeaderMap::new(), false, now);
         received.record_supported_rules(&headers(&[("user-agent", "curl/8.5.0")]), true, now);

@@ -51,9 +51,9 @@ async fn get_bundle(
     let found = match (in_memory, archive) {
         (Some(bundle), _) => Ok(Bytes::from_owner(bundle)),
         (None, Some(Extension(archive))) => match archive.bundle(digest).await {
-            Ok(stored) => {
-                stored.map(Bytes::from).ok_or_else(|| "the bundle is not in the replica's database".to_owned())
-            }
+            Ok(stored) => stored
+                .map(Bytes::from)
+                .ok_or_else(|| "the bundle is not in the replica's database".to_owned()),
             Err(error) => Err(format!("cannot read the replica's database: {}", with_causes(&error))),
         },
         (None, None) => Err("the replica has no database".to_owned()),

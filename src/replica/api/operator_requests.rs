@@ -43,7 +43,10 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .post("/v1/operator-requests", "Post an operator's request")
         .json_request_body::<quorate_types::Envelope>("The signed request")
-        .json::<RequestOutcome>(200, "The request was already committed by consensus. The response body is its outcome")
+        .json::<RequestOutcome>(
+            200,
+            "The request was already committed by consensus. The response body is its outcome",
+        )
         .json::<QueuedRequestResponse>(
             202,
             "The request is queued for consensus. Use its digest to poll for the outcome",
@@ -65,7 +68,10 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         .get("/v1/operator-requests/{digest}", "The outcome of an operator's request")
         .path_parameter::<Digest>("digest", "SHA-256 of the request's body")
         .query::<RequestOutcomeQuery>()
-        .json::<RequestOutcome>(200, "The request was committed by consensus. The response body is its outcome")
+        .json::<RequestOutcome>(
+            200,
+            "The request was committed by consensus. The response body is its outcome",
+        )
         .error_responses(&[
             (400, "The digest or a parameter is malformed"),
             (404, "This replica has no record that the request was committed by consensus"),
@@ -259,19 +265,19 @@ mod tests {
         TargetSelection::These([target()].into())
     }
 
-    fn stop(counter: u64) -> OperatorRequest {
+    fn stop_request(counter: u64) -> OperatorRequest {
         request(counter, OperatorAction::Stop { targets: target_selection(), mode: StopMode::Hold })
     }
 
-    fn signed(request: &OperatorRequest) -> Vec<u8> {
+    fn sign_request(request: &OperatorRequest) -> Vec<u8> {
         request.sign(&operator_keys()[0]).to_json()
     }
 
     #[tokio::test]
     async fn an_operator_request_is_queued_and_its_outcome_is_served_after_commit() {
         let mut replica = ApiHarness::new();
-        let envelope = signed(&stop(1));
-        let digest = Digest::of(&stop(1).to_bytes());
+        let envelope = sign_request(&stop_request(1));
+        let digest = Digest::of(&stop_request(1).to_bytes());
         let (status, body) = replica.post("/v1/operator-requests", envelope.clone()).await;
         assert_eq!((status, body), (StatusCode::ACCEPTED, json!({"digest": digest, "status": "queued"})));
         assert_eq!(replica.taken, [ControlCommand::OperatorRequest { envelope: envelope.clone() }]);
@@ -313,11 +319,11 @@ mod tests {
     #[tokio::test]
     async fn a_request_that_already_took_effect_is_not_rejected() {
         let mut replica = ApiHarness::new();
-        let unknown = stop(1);
+        let unknown = stop_request(1);
         let digest = Digest::of(&unknown.to_bytes());
         // The state contains the request, but the request log does not.
-        replica.order(&signed(&unknown));
-        let (status, body) = replica.post("/v1/operator-requests", signed(&unknown)).await;
+        replica.simulate_ordered_request(&sign_request(&unknown));
+        let (status, body) = replica.post("/v1/operator-requests", sign_request(&unknown)).await;
         assert_eq!((status, body), (StatusCode::ACCEPTED, json!({"digest": digest, "status": "queued"})));
         // Simulate a restart from a state that was certified after the request.
         replica.restart();
@@ -325,14 +331,14 @@ mod tests {
             "digest": digest, "operator": "ana", "status": "ordered_before", "took_effect": true,
         });
         for _ in 0..2 {
-            let answer = replica.post("/v1/operator-requests", signed(&unknown)).await;
+            let answer = replica.post("/v1/operator-requests", sign_request(&unknown)).await;
             assert_eq!(answer, (StatusCode::OK, expected.clone()));
             assert_eq!(replica.get(&format!("/v1/operator-requests/{digest}")).await, answer);
         }
         assert_eq!((replica.taken.len(), replica.rejection_count("duplicate")), (0, 0));
         let older = replica.post(
             "/v1/operator-requests",
-            signed(&request(
+            sign_request(&request(
                 1,
                 OperatorAction::Stop { targets: target_selection(), mode: StopMode::Revoked },
             )),
@@ -349,7 +355,8 @@ mod tests {
         let mut replica = ApiHarness::new();
         let mut refused = 0;
         for counter in 1..=20 {
-            let (status, answer) = replica.post("/v1/operator-requests", signed(&stop(counter))).await;
+            let (status, answer) =
+                replica.post("/v1/operator-requests", sign_request(&stop_request(counter))).await;
             match status {
                 StatusCode::ACCEPTED => assert_eq!(refused, 0),
                 StatusCode::TOO_MANY_REQUESTS => refused += 1,
@@ -357,14 +364,14 @@ mod tests {
             }
         }
         assert_eq!((refused, replica.rejection_count("signer_full")), (4, 4));
-        let bea = stop(1).sign(&operator_keys()[1]).to_json();
+        let bea = stop_request(1).sign(&operator_keys()[1]).to_json();
         assert_eq!(replica.post("/v1/operator-requests", bea).await.0, StatusCode::ACCEPTED);
     }
 
     #[tokio::test]
     async fn a_full_consensus_queue_or_a_stopping_replica_returns_503() {
         let mut replica = ApiHarness::new();
-        let post = |counter| signed(&stop(counter));
+        let post = |counter| sign_request(&stop_request(counter));
         replica.answer = Err(InputRejection::PendingFull);
         assert_eq!(replica.post("/v1/operator-requests", post(2)).await.0, StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(replica.rejection_count("pending_full"), 1);
@@ -376,7 +383,7 @@ mod tests {
     async fn unverified_or_invalid_requests_are_never_queued() {
         let mut replica = ApiHarness::new();
         let other = TargetId::new("other").expect("a valid name");
-        let foreign = OperatorRequest { cluster: Digest::of(b"x"), ..stop(1) };
+        let foreign = OperatorRequest { cluster: Digest::of(b"x"), ..stop_request(1) };
         let unknown =
             OperatorAction::Stop { targets: TargetSelection::These([other].into()), mode: StopMode::Hold };
         let bind = |ed25519| OperatorAction::BindAgent { target: target(), ed25519, replaces: None };
@@ -392,23 +399,28 @@ mod tests {
             ),
             (
                 "an owner's",
-                signed_envelope(OPERATOR_REQUEST_TYPE, stop(1).to_bytes(), &owner_keys()[..1]),
+                signed_envelope(OPERATOR_REQUEST_TYPE, stop_request(1).to_bytes(), &owner_keys()[..1]),
                 StatusCode::FORBIDDEN,
                 "unknown_key",
             ),
             (
                 "two operators'",
-                signed_envelope(OPERATOR_REQUEST_TYPE, stop(1).to_bytes(), &operator_keys()[..2]),
+                signed_envelope(OPERATOR_REQUEST_TYPE, stop_request(1).to_bytes(), &operator_keys()[..2]),
                 StatusCode::FORBIDDEN,
                 "not_verified",
             ),
-            ("another cluster's", signed(&foreign), StatusCode::FORBIDDEN, "not_verified"),
-            ("another target's", signed(&request(1, unknown)), StatusCode::NOT_FOUND, "unknown_target"),
-            ("without a counter", signed(&stop(0)), StatusCode::CONFLICT, "old_counter"),
-            ("the last counter", signed(&stop(u64::MAX)), StatusCode::CONFLICT, "counter_ahead"),
+            ("another cluster's", sign_request(&foreign), StatusCode::FORBIDDEN, "not_verified"),
+            ("another target's", sign_request(&request(1, unknown)), StatusCode::NOT_FOUND, "unknown_target"),
+            ("without a counter", sign_request(&stop_request(0)), StatusCode::CONFLICT, "old_counter"),
+            (
+                "the last counter",
+                sign_request(&stop_request(u64::MAX)),
+                StatusCode::CONFLICT,
+                "counter_ahead",
+            ),
             (
                 "not stopped",
-                signed(&request(
+                sign_request(&request(
                     1,
                     OperatorAction::Resume { targets: target_selection(), seen: [(Digest::ZERO, 1)].into() },
                 )),
@@ -416,8 +428,13 @@ mod tests {
                 "not_stopped",
             ),
             ("not the owner's", by_bea, StatusCode::FORBIDDEN, "not_permitted"),
-            ("a weak key", signed(&request(1, bind(Digest::ZERO))), StatusCode::BAD_REQUEST, "bad_key"),
-            ("an operator's key", signed(&request(1, bind(operators))), StatusCode::CONFLICT, "key_taken"),
+            ("a weak key", sign_request(&request(1, bind(Digest::ZERO))), StatusCode::BAD_REQUEST, "bad_key"),
+            (
+                "an operator's key",
+                sign_request(&request(1, bind(operators))),
+                StatusCode::CONFLICT,
+                "key_taken",
+            ),
         ];
         for (what, body, expected, reason) in cases {
             let before = replica.rejection_count(reason);

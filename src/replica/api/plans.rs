@@ -194,7 +194,7 @@ mod tests {
     use quorate_types::{CycleNumber, Digest};
 
     #[tokio::test]
-    async fn logged_plans_are_served_oldest_first_above_a_number() {
+    async fn logged_plans_after_a_sequence_number_are_served_oldest_first() {
         let replica = ApiHarness::new();
         let first = certified_plan(&Plan { prev: Digest::ZERO, ..plan() });
         let second = certified_plan(&Plan { seq: CycleNumber::new(40), prev: first.digest(), ..plan() });

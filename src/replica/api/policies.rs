@@ -103,7 +103,7 @@ mod tests {
     use super::ServedPolicies;
     use crate::api::testing::ApiHarness;
     use quorate_config::PolicyFile;
-    use quorate_documents::fixtures::finding_policy;
+    use quorate_documents::fixtures::policy_without_action;
 
     #[tokio::test]
     async fn the_served_text_parses_to_the_policies_in_force() {
@@ -112,7 +112,7 @@ mod tests {
         assert_eq!(status, StatusCode::OK);
         let served: ServedPolicies = serde_json::from_value(body).expect("the response deserializes");
         let genesis = replica.api.in_force.borrow().genesis.clone();
-        assert_eq!(genesis.policies, [finding_policy("waiting")]);
+        assert_eq!(genesis.policies, [policy_without_action("waiting")]);
         let file = PolicyFile::parse("served", &served.text).expect("it is a policy file");
         assert_eq!(file.policies(), genesis.policies);
         assert_eq!(served.status.in_force, genesis.policies_digest());

@@ -72,7 +72,7 @@ async fn post_receipt(
     let (signer, envelope) = (receipt.signer(), receipt.envelope().to_json());
     let target = Some(receipt.receipt().target.clone());
     api.submitter
-        .submit_for(target, SubmissionKind::Receipt, signer, ControlCommand::Receipt { envelope })
+        .submit_for_target(target, SubmissionKind::Receipt, signer, ControlCommand::Receipt { envelope })
         .await?;
     Ok((StatusCode::ACCEPTED, Json(QueuedReceiptResponse { status: "queued" })))
 }

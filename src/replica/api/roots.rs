@@ -126,7 +126,7 @@ impl Default for ClosedEpoch {
 impl ClosedEpoch {
     /// Ends the current epoch with a recovery root, which the owners sign to restart the cluster after a lost
     /// quorum. Fails unless this replica has closed the epoch (permanently stopped signing in it).
-    fn leave(&self, next: &VerifiedRoot, committee: &Committee) -> Result<(), RootRefusal> {
+    fn end_with_recovery_root(&self, next: &VerifiedRoot, committee: &Committee) -> Result<(), RootRefusal> {
         if self.consensus.borrow().forgotten != Some(CLOSED) {
             return Err(RootRefusal::NotClosed(committee.epoch()));
         }
@@ -164,10 +164,12 @@ async fn post_root(
     if force != Some(true)
         && let Some(rules) = next.root().rules.and_then(Rules::from_number)
     {
-        check_agents(&api, &in_force.genesis, rules)?;
+        check_agents_support_rules(&api, &in_force.genesis, rules)?;
     }
     if next.root().recovery.is_some() {
-        api.closed.leave(&next, &api.members.committee).map_err(|why| reject_root(&api, &why))?;
+        api.closed
+            .end_with_recovery_root(&next, &api.members.committee)
+            .map_err(|why| reject_root(&api, &why))?;
     }
     let (epoch, digest) = (next.committee().epoch(), next.committee().root());
     if next.root().recovery.is_none() && check_root_may_be_ordered(&next, parties).is_err() {
@@ -189,7 +191,7 @@ async fn post_root(
 /// A single replica might not have seen that agent, but the check is still effective. A quorum must accept
 /// new rules, and every quorum includes one of the f + 1 replicas that a working agent polls. Standby roots
 /// (pre-signed next roots that replace a faulty replica) need no check, because they cannot change the rules.
-fn check_agents(api: &AgentApi, genesis: &Genesis, rules: Rules) -> Result<(), ApiError> {
+fn check_agents_support_rules(api: &AgentApi, genesis: &Genesis, rules: Rules) -> Result<(), ApiError> {
     if genesis.rules.requires_upgraded_agents() || !rules.requires_upgraded_agents() {
         return Ok(());
     }
@@ -379,7 +381,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_root_that_the_cluster_can_continue_with_is_queued() {
+    async fn only_a_root_that_is_valid_for_the_next_epoch_is_queued() {
         let mut replica = ApiHarness::new();
         let signed =
             |root: &Root, owners: usize| signed_envelope(ROOT_TYPE, root.to_bytes(), &owner_keys()[..owners]);

@@ -13,7 +13,7 @@ use quorate_api::routes;
 use quorate_documents::roster::Roster;
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route(routes::ROSTER, get(get_shard_roster))
+    Router::new().route(routes::ROSTER, get(get_shard_target_list))
 }
 
 #[cfg(test)]
@@ -30,7 +30,7 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         .error_responses(&[(400, "The shard is not a number")]);
 }
 
-async fn get_shard_roster(
+async fn get_shard_target_list(
     State(api): State<AgentApi>,
     path: Result<Path<u16>, PathRejection>,
 ) -> Result<Json<Roster>, ApiError> {

@@ -74,7 +74,8 @@ async fn post_state_report(
     if now.since(report.at).max(report.at.since(now)) > STATE_REPORT_LIFETIME {
         return Err(ApiError::Conflict(
             "the report's timestamp is more than two minutes off from this replica's clock; check the \
-                 agent's clock".to_owned(),
+                 agent's clock"
+                .to_owned(),
         ));
     }
     let mut news = Vec::new();
@@ -113,7 +114,12 @@ mod tests {
     use quorate_runtime::clock::wall_clock;
     use quorate_types::{CycleNumber, Millis, SecretKey, TargetId};
 
-    fn report(targets: &[TargetId], found: TargetReadResult, age: u64, key: &SecretKey) -> Vec<u8> {
+    fn signed_state_report(
+        targets: &[TargetId],
+        found: TargetReadResult,
+        age: u64,
+        key: &SecretKey,
+    ) -> Vec<u8> {
         let at = wall_clock().minus(Millis::from_secs(age));
         let observation = TargetObservation { seq: CycleNumber::ZERO, at, found };
         let targets = targets.iter().map(|target| (target.clone(), observation)).collect();
@@ -126,19 +132,22 @@ mod tests {
             (ApiHarness::new(), TargetReadResult::State(DesiredState::Slots { slots: 5 }));
         let (own, mixed) = ([target()], [target(), TargetId::new("other").expect("a valid name")]);
         for (body, status) in [
-            (report(&own, state, 0, &replica_keys()[0]), StatusCode::FORBIDDEN),
-            (report(&own, state, 600, &agent_key()), StatusCode::CONFLICT),
+            (signed_state_report(&own, state, 0, &replica_keys()[0]), StatusCode::FORBIDDEN),
+            (signed_state_report(&own, state, 600, &agent_key()), StatusCode::CONFLICT),
         ] {
             assert_eq!(replica.post("/v1/state-reports", body).await.0, status);
-            assert_eq!(replica.api.heard.last_asked(&target()), None);
+            assert_eq!(replica.api.heard.last_request_time(&target()), None);
         }
-        let served =
-            replica.post("/v1/state-reports", report(&own, TargetReadResult::Served, 0, &agent_key())).await;
+        let served = replica
+            .post("/v1/state-reports", signed_state_report(&own, TargetReadResult::Served, 0, &agent_key()))
+            .await;
         assert_eq!(served, (StatusCode::OK, json!({"news": []})));
-        assert!(replica.api.heard.last_asked(&target()).is_some());
-        let partly = replica.post("/v1/state-reports", report(&mixed, state, 0, &agent_key())).await;
+        assert!(replica.api.heard.last_request_time(&target()).is_some());
+        let partly =
+            replica.post("/v1/state-reports", signed_state_report(&mixed, state, 0, &agent_key())).await;
         assert_eq!((partly, replica.taken.len()), ((StatusCode::OK, json!({"news": [target()]})), 0));
-        let (status, _) = replica.post("/v1/state-reports", report(&own, state, 0, &agent_key())).await;
+        let (status, _) =
+            replica.post("/v1/state-reports", signed_state_report(&own, state, 0, &agent_key())).await;
         assert_eq!((status, replica.taken.len()), (StatusCode::ACCEPTED, 1));
     }
 }

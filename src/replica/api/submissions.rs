@@ -80,7 +80,7 @@ impl Submissions {
 impl Submitter {
     /// Returns the set of pending documents. The task that applies blocks must notify it of ordered commands.
     #[must_use]
-    pub const fn waiting(&self) -> &PendingDocuments {
+    pub const fn pending_documents(&self) -> &PendingDocuments {
         &self.waiting
     }
 
@@ -95,11 +95,11 @@ impl Submitter {
         signer: KeyId,
         command: ControlCommand,
     ) -> Result<(), ApiError> {
-        self.submit_for(None, kind, signer, command).await
+        self.submit_for_target(None, kind, signer, command).await
     }
 
     /// Submits a command like [`Self::submit`], but applies the signer's quota separately to each target.
-    pub(super) async fn submit_for(
+    pub(super) async fn submit_for_target(
         &self,
         target: Option<TargetId>,
         kind: SubmissionKind,
@@ -164,6 +164,15 @@ impl Submitter {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Submitter {
+    #[must_use]
+    pub const fn waiting(&self) -> &PendingDocuments {
+        self.pending_documents()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::task::JoinSet;
@@ -186,7 +195,7 @@ mod tests {
         Digest::of(&number.to_le_bytes())
     }
 
-    fn reasons(refused: &RefusedDocuments) -> Vec<(&'static str, u64)> {
+    fn rejection_counts(refused: &RefusedDocuments) -> Vec<(&'static str, u64)> {
         refused.counts().into_iter().map(|(_, _, why, count)| (why, count)).collect()
     }
 
@@ -198,7 +207,7 @@ mod tests {
         }
     }
 
-    async fn flood(
+    async fn submit_many(
         submitter: &Submitter,
         submissions: &mut Submissions,
         kind: SubmissionKind,
@@ -249,7 +258,11 @@ mod tests {
         assert_eq!(submitted, Ok(()));
         let receipts = flood.join_all().await;
         assert!(receipts.iter().all(|answer| *answer == Err(ApiError::Busy)));
-        assert_eq!(reasons(&refused), [("pending_full", 256), ("queue_full", 44)], "rejections are counted");
+        assert_eq!(
+            rejection_counts(&refused),
+            [("pending_full", 256), ("queue_full", 44)],
+            "rejections are counted"
+        );
     }
 
     #[tokio::test]
@@ -267,12 +280,12 @@ mod tests {
         for kind in [SubmissionKind::Receipt, SubmissionKind::OperatorRequest] {
             let refused = RefusedDocuments::default();
             let (submitter, mut submissions) = queues(refused.clone());
-            let answers = flood(&submitter, &mut submissions, kind, key(0), 0..300).await;
+            let answers = submit_many(&submitter, &mut submissions, kind, key(0), 0..300).await;
             let taken = answers.iter().filter(|answer| answer.is_ok()).count();
             assert_eq!(taken, MAX_PENDING_PER_TARGET);
             assert!(answers[taken..].iter().all(|answer| matches!(answer, Err(ApiError::TooMany(_)))));
-            assert_eq!(reasons(&refused), [("signer_full", 300 - MAX_PENDING_PER_TARGET as u64)]);
-            let others = flood(&submitter, &mut submissions, kind, key(1), 300..301).await;
+            assert_eq!(rejection_counts(&refused), [("signer_full", 300 - MAX_PENDING_PER_TARGET as u64)]);
+            let others = submit_many(&submitter, &mut submissions, kind, key(1), 300..301).await;
             assert_eq!(others, [Ok(())]);
         }
     }
@@ -294,21 +307,24 @@ mod tests {
             assert_eq!(tokio::join!(submitted, control).0, Ok(()));
         }
         // A duplicate of a pending document needs no second slot. A new document exceeds the quota.
-        assert_eq!(flood(&submitter, &mut submissions, kind, key(0), 0..1).await, [Ok(())]);
-        assert!(flood(&submitter, &mut submissions, kind, key(0), most..most + 1).await[0].is_err());
-        submitter.waiting().mark_ordered([digests[0]]);
+        assert_eq!(submit_many(&submitter, &mut submissions, kind, key(0), 0..1).await, [Ok(())]);
+        assert!(submit_many(&submitter, &mut submissions, kind, key(0), most..most + 1).await[0].is_err());
+        submitter.pending_documents().mark_ordered([digests[0]]);
         // A duplicate of an ordered document needs no slot.
-        assert_eq!(flood(&submitter, &mut submissions, kind, key(0), 0..1).await, [Ok(())]);
+        assert_eq!(submit_many(&submitter, &mut submissions, kind, key(0), 0..1).await, [Ok(())]);
         let rejected = submitter.submit(kind, key(0), receipt(most));
         let control = async {
             let next = submissions.next().await.expect("a submission is queued");
             next.answer.send(Err(InputRejection::PendingFull)).expect("the submitter is waiting");
         };
         assert_eq!(tokio::join!(rejected, control).0, Err(ApiError::Busy));
-        let again = flood(&submitter, &mut submissions, kind, key(0), most..most + 2).await;
+        let again = submit_many(&submitter, &mut submissions, kind, key(0), most..most + 2).await;
         assert_eq!((again[0].is_ok(), again[1].is_ok()), (true, false));
         // A state transferred from peers covers blocks that this replica never applied.
-        submitter.waiting().clear();
-        assert_eq!(flood(&submitter, &mut submissions, kind, key(0), most + 1..most + 2).await, [Ok(())]);
+        submitter.pending_documents().clear();
+        assert_eq!(
+            submit_many(&submitter, &mut submissions, kind, key(0), most + 1..most + 2).await,
+            [Ok(())]
+        );
     }
 }

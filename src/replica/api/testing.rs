@@ -17,7 +17,7 @@ use super::{
 };
 use quorate_consensus::InputRejection;
 use quorate_documents::{
-    fixtures::{agent_key, committee, finding_policy, replica_keys, target, verified_root},
+    fixtures::{agent_key, committee, policy_without_action, replica_keys, target, verified_root},
     genesis::{Genesis, Parameters},
     policy::{PolicyMode, Target, TargetKind},
     rules::Rules,
@@ -59,7 +59,7 @@ pub(crate) fn genesis() -> Genesis {
         mode: PolicyMode::Act,
     };
     let parameters = Parameters::for_window(Millis::from_secs(10));
-    let policies = vec![finding_policy("waiting")];
+    let policies = vec![policy_without_action("waiting")];
     Genesis {
         rules: Rules::NEWEST,
         parameters,
@@ -123,7 +123,7 @@ impl ApiHarness {
     }
 
     /// Simulates an operator request being ordered in a block that this replica did not see.
-    pub(super) fn order(&self, envelope: &[u8]) {
+    pub(super) fn simulate_ordered_request(&self, envelope: &[u8]) {
         let operators = verified_root().operators().clone();
         let mut state =
             ReplicatedState::new(genesis(), committee(), operators).expect("the genesis is valid");

@@ -35,7 +35,9 @@ impl OutgoingBatch {
     pub(super) fn submit(&mut self, command: EncodedCommand) {
         match Command::new(command.head, command.body) {
             Ok(command) => self.commands.push(command),
-            Err(error) => tracing::error!(target: LOG_TARGET, %error, "a command is too large to be submitted to consensus"),
+            Err(error) => {
+                tracing::error!(target: LOG_TARGET, %error, "a command is too large to be submitted to consensus");
+            }
         }
     }
 

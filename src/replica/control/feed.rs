@@ -68,7 +68,7 @@ impl FeedPublisher {
         });
     }
 
-    pub(super) fn publish_advice(&self, policy: &str, advice: Certified<Advice>) {
+    pub(super) fn publish_shadow_plan(&self, policy: &str, advice: Certified<Advice>) {
         self.publish(|feed| feed.publish_advice(policy, advice));
     }
 

@@ -138,7 +138,7 @@ impl DrillAndHealthTracker {
         let measured = HealthMeasurementInputs {
             consensus,
             links,
-            commit_time: self.pace.commit_time(std::mem::replace(&mut self.measured, now)),
+            commit_time: self.pace.median_commit_latency(std::mem::replace(&mut self.measured, now)),
             disk_free_bytes: disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)),
             clock_tolerance: genesis.parameters.clock_tolerance(genesis.rules),
         };

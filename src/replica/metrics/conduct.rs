@@ -16,7 +16,7 @@ use quorate_knowledge::conduct::{ConductOverview, ConductResponse};
 /// A gauge's labels and its value.
 type GaugeSample = (Vec<(&'static str, String)>, i64);
 
-fn gauge(
+fn encode_gauge_family(
     encoder: &mut DescriptorEncoder<'_>,
     name: &str,
     help: &str,
@@ -28,19 +28,24 @@ fn gauge(
         .try_for_each(|(labels, value)| ConstGauge::new(value).encode(family.encode_family(&labels)?))
 }
 
-fn unlabelled_gauge(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, value: i64) -> fmt::Result {
+fn encode_unlabelled_gauge(
+    encoder: &mut DescriptorEncoder<'_>,
+    name: &str,
+    help: &str,
+    value: i64,
+) -> fmt::Result {
     ConstGauge::new(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)
 }
 
 pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapshot) -> fmt::Result {
     if let Some(margin) = &status.margin {
-        unlabelled_gauge(
+        encode_unlabelled_gauge(
             encoder,
             "margin_failures",
             "How many more replicas may stop before the quorum is lost",
             margin.failures,
         )?;
-        unlabelled_gauge(
+        encode_unlabelled_gauge(
             encoder,
             "margin_liars",
             "How many more Byzantine replicas the cluster can tolerate",
@@ -55,8 +60,8 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapsho
     };
     let help = "Median of a health measurement over the last six windows: bytes for `disk_room`, otherwise \
          microseconds";
-    gauge(encoder, "vital", help, vitals(|vital| Some(vital.now)))?;
-    gauge(
+    encode_gauge_family(encoder, "vital", help, vitals(|vital| Some(vital.now)))?;
+    encode_gauge_family(
         encoder,
         "vital_usual",
         "Baseline of a health measurement: the median of the older half of its history, which covers \
@@ -65,7 +70,12 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapsho
     )?;
     let help = "1 while a health measurement shows a slowdown, or predicts a full disk or excessive clock drift \
          within 14 days";
-    gauge(encoder, "vital_warning", help, vitals(|vital| Some(vital.warning.is_some().into())))?;
+    encode_gauge_family(
+        encoder,
+        "vital_warning",
+        help,
+        vitals(|vital| Some(vital.warning.is_some().into())),
+    )?;
     status.conduct.as_ref().map_or(Ok(()), |conduct| encode_agreed_conduct(encoder, conduct))
 }
 
@@ -73,14 +83,19 @@ fn encode_agreed_conduct(encoder: &mut DescriptorEncoder<'_>, conduct: &ConductO
     let replicas =
         || conduct.replicas.iter().map(|summary| (("replica", summary.replica.to_string()), summary));
     let standings = replicas().map(|(replica, summary)| (vec![replica], summary.standing.into()));
-    gauge(encoder, "standing", "A replica's standing, from 0 to 100", standings)?;
+    encode_gauge_family(encoder, "standing", "A replica's standing, from 0 to 100", standings)?;
     let patterns = replicas().flat_map(|(replica, summary)| {
         summary
             .patterns
             .iter()
             .map(move |noted| (vec![replica.clone(), ("pattern", noted.pattern.to_string())], 1))
     });
-    gauge(encoder, "pattern", "1 for each misbehaviour pattern observed for a replica", patterns)?;
+    encode_gauge_family(
+        encoder,
+        "pattern",
+        "1 for each misbehaviour pattern observed for a replica",
+        patterns,
+    )?;
     let responses = replicas().flat_map(|(replica, summary)| {
         ConductResponse::VARIANTS.iter().map(move |response| {
             (
@@ -89,14 +104,14 @@ fn encode_agreed_conduct(encoder: &mut DescriptorEncoder<'_>, conduct: &ConductO
             )
         })
     });
-    gauge(
+    encode_gauge_family(
         encoder,
         "response",
         "1 while a response to misbehaviour, such as a quarantine, applies to a replica, whether \
              enforced or only displayed",
         responses,
     )?;
-    unlabelled_gauge(
+    encode_unlabelled_gauge(
         encoder,
         "responses_on",
         "1 while the owners have enabled automatic responses to replica misbehaviour",
@@ -104,13 +119,18 @@ fn encode_agreed_conduct(encoder: &mut DescriptorEncoder<'_>, conduct: &ConductO
     )?;
     let links = conduct.reach.bad_links().into_iter();
     let links = links.map(|(one, other)| (vec![("one", one.to_string()), ("other", other.to_string())], 1));
-    gauge(encoder, "bad_link", "1 for each pair of replicas that cannot exchange messages", links)?;
-    unlabelled_gauge(
+    encode_gauge_family(
+        encoder,
+        "bad_link",
+        "1 for each pair of replicas that cannot exchange messages",
+        links,
+    )?;
+    encode_unlabelled_gauge(
         encoder,
         "threat_level",
         "The cluster-wide threat level: 0 low, 1 medium, 2 high, 3 critical",
         conduct.threat.level as i64,
     )?;
     let runs = conduct.drill.as_ref().is_some_and(|drill| drill.end.is_none());
-    unlabelled_gauge(encoder, "drill", "1 while a fault drill runs", runs.into())
+    encode_unlabelled_gauge(encoder, "drill", "1 while a fault drill runs", runs.into())
 }

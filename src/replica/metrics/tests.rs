@@ -160,7 +160,7 @@ async fn counters_count_changes_and_gauges_show_the_current_status() {
 }
 
 #[test]
-fn a_removed_target_loses_its_series() {
+fn a_removed_targets_metric_series_are_deleted() {
     let (metrics, mut genesis) = (Metrics::new(), crate::api::testing::genesis());
     let changed = [genesis.targets[0].id.clone()];
     let labels = TargetLabel { target: changed[0].to_string() };

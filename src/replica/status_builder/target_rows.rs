@@ -118,7 +118,7 @@ impl TargetRowTracker {
     ) {
         let end = self.target_indexes.len().min(self.next + ROWS_PER_POLL);
         for (nth, line) in (self.next..).zip(&mut lines[self.next..end]) {
-            let (index, asked) = (self.target_indexes[nth], outside.agents.last_asked(&line.target));
+            let (index, asked) = (self.target_indexes[nth], outside.agents.last_request_time(&line.target));
             let has_receipts =
                 |permit: &TargetControls| line.agents.iter().any(|key| permit.receipt_counter(*key) > 0);
             let expected_since = if state.genesis().rules.observes_targets() {

@@ -52,14 +52,14 @@ pub(super) struct JournalHandle(pub(super) mpsc::WeakSender<ConsensusRequest>);
 
 impl JournalHandle {
     /// Notifies the journal that only blocks above this height are still needed.
-    pub(super) async fn keep_above(&self, stored: Height) {
+    pub(super) async fn retain_blocks_above(&self, stored: Height) {
         if let Some(journal) = self.0.upgrade() {
             // A failed send is harmless: if the task has exited, nothing prunes the journal.
             let _ = journal.send(ConsensusRequest::KeepAbove(stored)).await;
         }
     }
 
-    async fn read_above(&self, above: Height) -> Result<VecDeque<Arc<Block>>, FollowError> {
+    async fn read_blocks_above(&self, above: Height) -> Result<VecDeque<Arc<Block>>, FollowError> {
         Ok(self.send_request(|answer| ConsensusRequest::Read { above, answer }).await??.into())
     }
 
@@ -113,7 +113,7 @@ impl JournalReplayer {
                 plans: state.newest_plans().cloned().collect(),
             });
         }
-        let read = journal.read_above(height).await?;
+        let read = journal.read_blocks_above(height).await?;
         let folded = BlockSequence::starting_above(height.max(stored));
         Ok((Self { cycle, journal: journal.clone(), read, height, folded }, missing))
     }
@@ -146,7 +146,7 @@ impl JournalReplayer {
     /// Folds the next committed block. Returns `None` if there is none.
     async fn next(&mut self) -> Result<Option<FoldedBlock>, FollowError> {
         if self.read.is_empty() {
-            self.read = self.journal.read_above(self.height).await?;
+            self.read = self.journal.read_blocks_above(self.height).await?;
         }
         let Some(block) = self.read.pop_front() else { return Ok(None) };
         self.height = block.height();

@@ -50,10 +50,10 @@ impl From<FoldedBlock> for PendingBlock {
         let bytes = size_of::<Self>()
             + command_bytes
             + changes.len() * size_of::<FoldChange>()
-            + windows().map(window_bytes).sum::<usize>()
+            + windows().map(estimate_window_bytes).sum::<usize>()
             + changes.iter().map(head_bytes).sum::<usize>()
             + bundles.iter().map(|bundle| bundle.len()).sum::<usize>();
-        let rows = 1 + changes.len() + bundles.len() + windows().map(window_rows).sum::<usize>();
+        let rows = 1 + changes.len() + bundles.len() + windows().map(count_window_rows).sum::<usize>();
         let header = BlockHeader {
             height: block.height(),
             view: block.view(),
@@ -86,11 +86,11 @@ fn head_bytes(change: &FoldChange) -> usize {
     }
 }
 
-fn window_rows(closed: &MergedWindow) -> usize {
+fn count_window_rows(closed: &MergedWindow) -> usize {
     closed.readings.len() + closed.series.values().map(BTreeMap::len).sum::<usize>()
 }
 
-fn window_bytes(closed: &MergedWindow) -> usize {
+fn estimate_window_bytes(closed: &MergedWindow) -> usize {
     let written = borsh::object_length(closed).expect("computing the encoded length does not fail");
     written + closed.series.len() * SERIES_BYTES
 }

@@ -136,7 +136,7 @@ impl BlockSource {
     }
 
     /// Notifies the journal that only blocks above this height are still needed.
-    pub(super) async fn keep_above(&self, stored: Height) {
-        self.journal.keep_above(stored).await;
+    pub(super) async fn retain_blocks_above(&self, stored: Height) {
+        self.journal.retain_blocks_above(stored).await;
     }
 }

@@ -164,10 +164,10 @@ impl StoreTask {
         let mut stop = self.stop.clone();
         self.is_checked = first.is_some();
         // Prevent journal pruning until the database has reported its height.
-        self.source.keep_above(Height::ZERO).await;
+        self.source.retain_blocks_above(Height::ZERO).await;
         loop {
             let mut attempt = tokio::select! {
-                attempt = self.breaker.ready() => Some(attempt),
+                attempt = self.breaker.wait_and_start() => Some(attempt),
                 () = wait_for_stop(&mut stop) => return Ok(()),
             };
             let connected = match (self.check_drill(), first.take()) {
@@ -198,7 +198,7 @@ impl StoreTask {
             // a new attempt.
             if let Some(attempt) = attempt.or_else(|| self.breaker.try_start()) {
                 let longest = Duration::from_millis(LIMITS.longest.as_millis());
-                attempt.failed(&failure.message, (!failure.kind.is_transient()).then_some(longest));
+                attempt.record_failure(&failure.message, (!failure.kind.is_transient()).then_some(longest));
             }
             self.report_failure(failure);
         }
@@ -328,7 +328,7 @@ impl StoreTask {
         (self.has_stored, self.emptied) = (true, None);
         // Record every successful transaction, so that failures can be compared with successes.
         if let Some(attempt) = self.breaker.try_start() {
-            attempt.succeeded();
+            attempt.record_success();
         }
         self.publish_progress(writer);
         Ok(())
@@ -338,7 +338,7 @@ impl StoreTask {
     /// database writer. Returns that view.
     fn record_signed_position(&self, writer: &mut StoreWriter) -> View {
         let consensus = self.consensus.borrow();
-        writer.note_signed(consensus.signed, consensus.signed_height);
+        writer.record_signed_view(consensus.signed, consensus.signed_height);
         consensus.signed
     }
 
@@ -358,13 +358,13 @@ impl StoreTask {
         let passed = |height: Height| height.number() / self.interval;
         if at_once || passed(stored) > passed(self.kept_above) {
             self.kept_above = stored;
-            self.source.keep_above(stored).await;
+            self.source.retain_blocks_above(stored).await;
         }
     }
 
     fn mark_healthy(&self, attempt: &mut Option<InFlightAttempt>) {
         if let Some(attempt) = attempt.take() {
-            attempt.succeeded();
+            attempt.record_success();
         }
         self.progress.send_if_modified(|progress| {
             let recovers = progress.state != StoreState::Storing;

@@ -43,7 +43,7 @@ fn config() -> CycleConfig {
 }
 
 /// Builds a chain of blocks, each with one malformed command.
-fn chain(blocks: u64) -> Vec<Arc<Block>> {
+fn build_chain(blocks: u64) -> Vec<Arc<Block>> {
     let mut chain = Vec::new();
     let mut justify = QuorumCertificate::genesis(&config().committee);
     for number in 1..=blocks {
@@ -117,17 +117,17 @@ fn unsigned_checkpoint(chain: &[Arc<Block>]) -> CheckpointRecord {
 }
 
 /// Returns the next batch of blocks above a stored height.
-async fn next(source: &mut BlockSource, stored: Height) -> Vec<AppliedBlock> {
+async fn next_batch(source: &mut BlockSource, stored: Height) -> Vec<AppliedBlock> {
     let next = source.next(stored).await.expect("the journal answers");
     let NextBatch::Blocks(blocks) = next else { panic!("expected blocks, got {next:?}") };
     blocks.iter().map(|unstored| unstored.block.clone()).collect()
 }
 
 /// Simulates storing all blocks above a height, and returns them.
-async fn store(source: &mut BlockSource, mut stored: Height) -> Vec<AppliedBlock> {
+async fn store_all_blocks(source: &mut BlockSource, mut stored: Height) -> Vec<AppliedBlock> {
     let mut all = Vec::new();
     loop {
-        let blocks = next(source, stored).await;
+        let blocks = next_batch(source, stored).await;
         let Some(newest) = blocks.last() else { return all };
         stored = newest.header.height;
         source.record_stored(stored);
@@ -141,23 +141,23 @@ fn heights(blocks: &[AppliedBlock]) -> Vec<u64> {
 
 #[tokio::test]
 async fn journal_reads_stop_where_the_queue_starts() {
-    let chain = chain(9);
+    let chain = build_chain(9);
     let (requests, mut reported) = spawn_mock_journal(chain.clone(), None);
     let (queue, queued) = BlockQueueSender::new();
     let mut source = BlockSource::new(queued, requests.downgrade(), config(), None);
-    assert!(store(&mut source, Height::ZERO).await.is_empty(), "nothing is committed");
+    assert!(store_all_blocks(&mut source, Height::ZERO).await.is_empty(), "nothing is committed");
 
     // The loop has folded five blocks that are not in the queue.
     queue.restart_above(Height::new(5));
     fold_blocks(&chain).into_iter().skip(5).for_each(|folded| queue.push(folded));
-    let stored = store(&mut source, Height::ZERO).await;
+    let stored = store_all_blocks(&mut source, Height::ZERO).await;
     assert_eq!(heights(&stored), Vec::from_iter(1..=9));
     for (stored, folded) in stored.iter().zip(fold_blocks(&chain)) {
         assert_eq!((stored.header.digest, &stored.changes), (folded.block.id(), &folded.changes));
     }
 
     // Simulate a restore from a backup: the lost blocks are no longer in the queue.
-    assert_eq!(heights(&store(&mut source, Height::new(7)).await), [8, 9]);
+    assert_eq!(heights(&store_all_blocks(&mut source, Height::new(7)).await), [8, 9]);
     let asked: Vec<_> = iter::from_fn(|| reported.try_recv().ok()).map(Height::number).collect();
     assert_eq!(
         asked,
@@ -171,7 +171,7 @@ async fn journal_reads_stop_where_the_queue_starts() {
 
 #[tokio::test]
 async fn replay_starts_at_a_checkpoint_and_reports_the_gap_below_it() {
-    let chain = chain(5);
+    let chain = build_chain(5);
     let (requests, _reported) = spawn_mock_journal(chain.clone(), Some(unsigned_checkpoint(&chain[..3])));
     // Each case has the stored height and whether heights below the checkpoint are missing.
     for (stored, is_missing) in [(1, true), (3, false), (4, false)] {
@@ -186,13 +186,13 @@ async fn replay_starts_at_a_checkpoint_and_reports_the_gap_below_it() {
             stored = base.height;
         }
         let expected = Vec::from_iter(stored.next().number()..=5);
-        assert_eq!(heights(&store(&mut source, stored).await), expected);
+        assert_eq!(heights(&store_all_blocks(&mut source, stored).await), expected);
     }
 }
 
 #[tokio::test]
 async fn missing_blocks_of_the_previous_epoch_are_read_from_its_journal() {
-    let chain = chain(9);
+    let chain = build_chain(9);
     // `held` is the number of blocks in the previous epoch's journal. That epoch ended at height 6, so its
     // later blocks are void.
     for (held, missing) in [(7, None), (4, Some(6))] {
@@ -228,16 +228,16 @@ async fn missing_blocks_of_the_previous_epoch_are_read_from_its_journal() {
 
 #[tokio::test]
 async fn the_batch_size_resets_to_one_after_a_failure_and_then_doubles() {
-    let chain = chain(9);
+    let chain = build_chain(9);
     let (requests, _reported) = spawn_mock_journal(Vec::new(), None);
     let (queue, queued) = BlockQueueSender::new();
     let mut source = BlockSource::new(queued, requests.downgrade(), config(), None);
     fold_blocks(&chain).into_iter().for_each(|folded| queue.push(folded));
-    assert_eq!(next(&mut source, Height::ZERO).await.len(), 9);
+    assert_eq!(next_batch(&mut source, Height::ZERO).await.len(), 9);
     source.record_failure();
     let mut stored = Height::ZERO;
     for expected in [1, 2, 4, 2] {
-        let blocks = next(&mut source, stored).await;
+        let blocks = next_batch(&mut source, stored).await;
         assert_eq!(blocks.len(), expected, "above {stored}");
         stored = blocks.last().expect("there are some").header.height;
         source.record_stored(stored);
@@ -254,7 +254,7 @@ fn fold_with_padding(chain: &[Arc<Block>], bytes: usize) -> impl Iterator<Item =
 
 #[test]
 fn a_transaction_holds_one_block_of_any_size_or_as_many_as_fit() {
-    let chain = chain(4);
+    let chain = build_chain(4);
     for (bytes, expected) in
         [(1, 4), (TRANSACTION_BYTES / 3, 2), (TRANSACTION_BYTES / 2, 1), (2 * TRANSACTION_BYTES, 1)]
     {
@@ -268,7 +268,7 @@ fn a_transaction_holds_one_block_of_any_size_or_as_many_as_fit() {
 
 #[test]
 fn a_full_queue_drops_its_oldest_blocks_but_always_keeps_the_newest() {
-    let chain = chain(4);
+    let chain = build_chain(4);
     for (bytes, kept) in [(1, 4), (QUEUE_BYTES / 3, 2), (QUEUE_BYTES, 1)] {
         let (queue, mut queued) = BlockQueueSender::new();
         fold_with_padding(&chain, bytes).for_each(|folded| queue.push(folded));

@@ -14,7 +14,7 @@ pub struct DurationText(pub Millis);
 
 /// Parses a duration such as `10s`. Returns `None` if the text is not a valid duration.
 #[must_use]
-pub fn parse_span(text: &str) -> Option<Millis> {
+pub fn parse_duration_text(text: &str) -> Option<Millis> {
     let (number, unit) = text.split_at(text.find(|character: char| !character.is_ascii_digit())?);
     let (_, size) = DURATION_UNITS.into_iter().find(|(known, _)| *known == unit)?;
     number.parse::<u64>().ok()?.checked_mul(size).map(Millis::new)
@@ -30,7 +30,7 @@ impl<'de> Deserialize<'de> for DurationText {
                 f.write_str(EXPECTED_FORMAT)
             }
             fn visit_str<E: Error>(self, text: &str) -> Result<DurationText, E> {
-                parse_span(text)
+                parse_duration_text(text)
                     .map(DurationText)
                     .ok_or_else(|| E::custom(format!("{text:?} is not {EXPECTED_FORMAT}")))
             }

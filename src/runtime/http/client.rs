@@ -235,7 +235,9 @@ impl HttpClient {
             request.headers_mut().entry(header::AUTHORIZATION).or_insert_with(|| token.clone());
         }
         let timeout = bounds.timeout;
-        match tokio::time::timeout(timeout, self.exchange(address, request, bounds.body_bytes)).await {
+        match tokio::time::timeout(timeout, self.send_and_read_response(address, request, bounds.body_bytes))
+            .await
+        {
             Ok(answer) => answer,
             Err(_) => Err(HttpError::Timeout { address: address.to_owned(), timeout }),
         }
@@ -255,7 +257,7 @@ impl HttpClient {
         Ok((uri, token))
     }
 
-    async fn exchange(
+    async fn send_and_read_response(
         &self,
         address: &str,
         request: Request<Body>,
@@ -341,17 +343,17 @@ impl HttpClientInner {
 
 /// Records a request's outcome in its circuit breaker. A 5xx or 429 response counts as a failure. Returns
 /// `true` if the server has just recovered.
-pub fn end_attempt(attempt: InFlightAttempt, answer: &Result<HttpResponse, HttpError>) -> bool {
+pub fn record_attempt_outcome(attempt: InFlightAttempt, answer: &Result<HttpResponse, HttpError>) -> bool {
     match answer {
         Ok(HttpResponse { status, retry_after, .. })
             if status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS =>
         {
-            attempt.failed(format_args!("the server responded with {status}"), *retry_after);
+            attempt.record_failure(format_args!("the server responded with {status}"), *retry_after);
             false
         }
-        Ok(_) => attempt.succeeded(),
+        Ok(_) => attempt.record_success(),
         Err(error) => {
-            attempt.failed(with_causes(error), None);
+            attempt.record_failure(with_causes(error), None);
             false
         }
     }
@@ -440,7 +442,7 @@ mod tests {
 
     const BOUNDS: ResponseLimits = ResponseLimits { timeout: Duration::from_secs(10), body_bytes: 100 };
 
-    async fn server() -> String {
+    async fn start_test_server() -> String {
         let routes = Router::new()
             .route("/small", get(|| async { "small" }).post(|body: String| async { body }))
             .route("/busy", get(|| async { (StatusCode::SERVICE_UNAVAILABLE, [("retry-after", "30")]) }))
@@ -455,7 +457,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_response_is_returned_in_full_for_any_status() {
-        let (client, server) = (HttpClient::new(), server().await);
+        let (client, server) = (HttpClient::new(), start_test_server().await);
         let answer = client.get(&format!("{server}/small"), BOUNDS).await.expect("it answers");
         assert_eq!((answer.status, answer.body.as_ref()), (StatusCode::OK, b"small".as_ref()));
         let answer = client.post(&format!("{server}/small"), "text/plain", "echo", BOUNDS).await;
@@ -468,7 +470,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_user_agent_is_set_unless_the_request_has_one() {
-        let (client, server) = (HttpClient::new(), server().await);
+        let (client, server) = (HttpClient::new(), start_test_server().await);
         let address = format!("{server}/agent");
         let own = client.get(&address, BOUNDS).await.expect("it answers");
         assert_eq!(own.body.as_ref(), concat!("quorate/", env!("CARGO_PKG_VERSION")).as_bytes());
@@ -479,7 +481,7 @@ mod tests {
 
     #[tokio::test]
     async fn using_the_wrong_scheme_produces_a_hint() {
-        let plain = server().await;
+        let plain = start_test_server().await;
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let encrypted = format!("http://{}/", listener.local_addr().expect("it is bound"));
         let alert = async {
@@ -548,8 +550,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn size_and_time_are_bounded() {
-        let (client, server) = (HttpClient::new(), server().await);
+    async fn a_response_that_exceeds_the_size_limit_or_timeout_fails() {
+        let (client, server) = (HttpClient::new(), start_test_server().await);
         let answer = client.get(&format!("{server}/large"), BOUNDS).await;
         assert!(matches!(answer, Err(HttpError::TooLarge { most: 100, .. })));
         let bounds = ResponseLimits { timeout: Duration::from_millis(10), ..BOUNDS };

@@ -85,7 +85,7 @@ impl<'a> SchemaValidator<'a> {
             };
         };
         let known = self.documented_members(schema, value)?;
-        let unknown = members(value).find(|(name, _)| !known.contains(name.as_str()));
+        let unknown = json_object_members(value).find(|(name, _)| !known.contains(name.as_str()));
         unknown.map_or(Ok(()), |(name, _)| Err(format!("`{name}` is not documented")))
     }
 
@@ -118,8 +118,8 @@ impl<'a> SchemaValidator<'a> {
                 );
             }
             "properties" => {
-                let described =
-                    members(value).filter_map(|(name, member)| Some((name, member, rule.get(name)?)));
+                let described = json_object_members(value)
+                    .filter_map(|(name, member)| Some((name, member, rule.get(name)?)));
                 let judged = described.map(|(name, member, rule)| (name, self.validate(rule, member)));
                 return judged.map(|(name, fits)| fits.map(|()| name.as_str())).collect();
             }
@@ -128,10 +128,10 @@ impl<'a> SchemaValidator<'a> {
             "additionalProperties" if schema.contains_key("patternProperties") => true,
             "additionalProperties" | "patternProperties" => {
                 let named = schema.get("properties").and_then(Value::as_object);
-                let others =
-                    members(value).filter(|(name, _)| named.is_none_or(|named| !named.contains_key(*name)));
+                let others = json_object_members(value)
+                    .filter(|(name, _)| named.is_none_or(|named| !named.contains_key(*name)));
                 let rule = if keyword == "patternProperties" {
-                    members(rule).next().map_or(rule, |(_, rule)| rule)
+                    json_object_members(rule).next().map_or(rule, |(_, rule)| rule)
                 } else {
                     rule
                 };
@@ -169,7 +169,7 @@ impl<'a> SchemaValidator<'a> {
     }
 }
 
-fn members(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
+fn json_object_members(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
     value.as_object().into_iter().flatten()
 }
 

@@ -176,7 +176,7 @@ impl ConnectionContext {
             counters: Arc::clone(&self.counters),
         };
         let io = TokioIo::new(TrackedTransport { transport, deadlines: Arc::clone(&watch) });
-        let mut connection = builder().serve_connection(io, exchange);
+        let mut connection = http1_connection_builder().serve_connection(io, exchange);
         let mut stopping = false;
         let ended = loop {
             let work = std::future::poll_fn(|context| match connection.poll_without_shutdown(context) {
@@ -235,7 +235,7 @@ impl ConnectionContext {
     }
 }
 
-fn builder() -> http1::Builder {
+fn http1_connection_builder() -> http1::Builder {
     let mut builder = http1::Builder::new();
     builder
         // The connection's own deadlines apply instead, because they distinguish an idle connection from a

@@ -59,7 +59,7 @@ impl CycleStage {
 
     /// Adds an attribute.
     #[must_use]
-    pub fn with(mut self, name: &'static str, value: impl Into<Value>) -> Self {
+    pub fn with_attribute(mut self, name: &'static str, value: impl Into<Value>) -> Self {
         self.attributes.push(KeyValue::new(name, value));
         self
     }
@@ -151,6 +151,11 @@ impl CycleTracer {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl CycleStage {
+    #[must_use]
+    pub fn with(self, name: &'static str, value: impl Into<Value>) -> Self {
+        self.with_attribute(name, value)
+    }
+
     #[must_use]
     pub fn failed(self, reason: impl Into<String>) -> Self {
         self.with_failure(reason)

@@ -160,13 +160,13 @@ impl<E: SpanExporter> SpanExporter for CircuitBreakingExporter<E> {
         let Some(attempt) = self.breaker.try_start() else { return Ok(()) };
         let result = self.exporter.export(batch).await;
         if let Err(error) = &result {
-            attempt.failed(error, None);
+            attempt.record_failure(error, None);
             if !was_away {
                 tracing::warn!(
                     target: LOG_TARGET, collector = self.collector, %error, "cannot export traces to the collector"
                 );
             }
-        } else if attempt.succeeded() {
+        } else if attempt.record_success() {
             tracing::info!(target: LOG_TARGET, collector = self.collector, "exporting traces to the collector has recovered");
         }
         result

@@ -100,13 +100,13 @@ pub fn fuzz_requests(bytes: &[u8]) {
         if script.is_exhausted() {
             break;
         }
-        if let Some(request) = request(&mut script) {
+        if let Some(request) = generate_request(&mut script) {
             send_and_check(&api, request);
         }
     }
 }
 
-fn request(script: &mut FuzzScript<'_>) -> Option<Request<Body>> {
+fn generate_request(script: &mut FuzzScript<'_>) -> Option<Request<Body>> {
     let path = PATHS[script.pick(PATHS.len())];
     let method = if script.pick(4) == 0 { Method::POST } else { Method::GET };
     let mut uri = path.as_bytes().to_vec();

@@ -333,7 +333,7 @@ impl LogGenerator {
                     receipt(plan, script.number(), &CLUSTER.agents[script.pick(CLUSTER.agents.len())]);
                 vec![ControlCommand::Receipt { envelope }]
             }
-            12 => vec![self.operator_request(script, state)],
+            12 => vec![self.generate_operator_request(script, state)],
             14 => vec![self.generate_conduct_statement(script)],
             _ => vec![ControlCommand::Evidence(double_vote(script.pick(REPLICAS), script.number()))],
         };
@@ -418,7 +418,11 @@ impl LogGenerator {
         }
     }
 
-    fn operator_request(&mut self, script: &mut FuzzScript<'_>, state: &ReplicatedState) -> ControlCommand {
+    fn generate_operator_request(
+        &mut self,
+        script: &mut FuzzScript<'_>,
+        state: &ReplicatedState,
+    ) -> ControlCommand {
         let agent = &CLUSTER.agents[script.pick(CLUSTER.agents.len())];
         let target = CLUSTER.target(script.pick(4));
         let targets = match script.pick(3) {

@@ -30,12 +30,15 @@ pub fn fuzz_sql(bytes: &[u8]) {
         ["postgres", "generic", "mysql", "hive", "snowflake", "bigquery", "mssql", "clickhouse"];
     let Some((dialect, sql)) = bytes.split_first() else { return };
     fuzz_events(
-        overlapping_writers(&String::from_utf8_lossy(sql), DIALECTS[usize::from(*dialect) % DIALECTS.len()])
-            .as_bytes(),
+        overlapping_run_events(
+            &String::from_utf8_lossy(sql),
+            DIALECTS[usize::from(*dialect) % DIALECTS.len()],
+        )
+        .as_bytes(),
     );
 }
 
-fn event(second: u8, kind: &str, run: &str) -> Value {
+fn lineage_event(second: u8, kind: &str, run: &str) -> Value {
     let time = format!("2026-03-01T12:00:{second:02}Z");
     json!({"eventTime": time, "eventType": kind, "run": {"runId": run}, "job": {"namespace": "n", "name": run}})
 }
@@ -44,16 +47,22 @@ fn to_json_lines(events: &[Value]) -> String {
     events.iter().map(Value::to_string).collect::<Vec<_>>().join("\n")
 }
 
-fn overlapping_writers(sql: &str, dialect: &str) -> String {
+fn overlapping_run_events(sql: &str, dialect: &str) -> String {
     let [a, b] = [(1, "a"), (2, "b")].map(|(second, run)| {
-        let mut start = event(second, "START", run);
+        let mut start = lineage_event(second, "START", run);
         start["job"]["facets"] = json!({"sql": {"query": sql, "dialect": dialect}});
         start["run"]["facets"] = json!({"parent": {"run": {"runId": "w"}}});
         start["outputs"] = json!([{"namespace": "postgres://db", "name": "s.t"}]);
         start["inputs"] = json!([{"namespace": "postgres://db", "name": "s.t", "facets": {"version": {"datasetVersion": "1"}}}]);
         start
     });
-    to_json_lines(&[a, b, event(3, "COMPLETE", "a"), event(4, "COMPLETE", "b"), event(5, "FAIL", "w")])
+    to_json_lines(&[
+        a,
+        b,
+        lineage_event(3, "COMPLETE", "a"),
+        lineage_event(4, "COMPLETE", "b"),
+        lineage_event(5, "FAIL", "w"),
+    ])
 }
 
 /// Returns the initial corpus inputs for the OpenLineage fuzz targets, each as a fuzz target's name, the
@@ -74,18 +83,18 @@ pub(crate) fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     ];
     let steps = (1..).zip(steps).map(|(second, step)| {
         let words: Vec<&str> = step.split(' ').collect();
-        let mut step = event(second, words[1], words[0]);
+        let mut step = lineage_event(second, words[1], words[0]);
         step["resource"] = words[2].into();
         step
     });
-    let (mut sensor, mut pools) = (event(1, "START", "s"), event(2, "OTHER", "p"));
+    let (mut sensor, mut pools) = (lineage_event(1, "START", "s"), lineage_event(2, "OTHER", "p"));
     sensor["run"]["facets"] =
         json!({"airflow": {"task": {"task_id": "s", "upstream_task_ids": "['r']", "external_dag_id": "d"}}});
     let pool =
         json!({"name": "p", "slots": 1, "running": [{"job": "s"}], "waiting": [{"job": "d.t", "slots": 1}]});
     pools["run"]["facets"] = json!({"quorate_pools": {"pools": [pool]}});
     let all = [
-        ("lineage", "writers", overlapping_writers(REBUILD, "postgres")),
+        ("lineage", "writers", overlapping_run_events(REBUILD, "postgres")),
         ("lineage", "steps", to_json_lines(&steps.collect::<Vec<_>>())),
         ("lineage", "circle", to_json_lines(&[sensor, pools])),
         ("lineage_sql", "rebuild", format!("0{REBUILD}")),

@@ -70,7 +70,7 @@ pub fn fuzz_messages(bytes: &[u8]) {
         }
         task::PeerPayload::Batch(message) => {
             let mut batches = Batches::new(replica_index(0), 0);
-            batches.record_sent(Millis::ZERO, &Message::Commands(batch()));
+            batches.record_sent(Millis::ZERO, &Message::Commands(command_batch()));
             batches.handle(Millis::ZERO, replica_index(1), message);
             batches.handle_timer(Millis::from_secs(1));
             assert_eq!(batches.next_timeout(), None, "no message waits forever for a batch");
@@ -85,18 +85,18 @@ pub fn fuzz_messages(bytes: &[u8]) {
 
 /// Returns the batch of commands that the replica under test already has when it receives a proposal that
 /// refers to that batch.
-fn batch() -> Vec<Command> {
+fn command_batch() -> Vec<Command> {
     (0..4).map(|number| Command::new([number], []).expect("the command is within the size limit")).collect()
 }
 
 /// Returns a proposal outline: a proposal that refers to the commands from `command_batch` instead of
 /// carrying them.
-pub(crate) fn outline() -> task::PeerPayload {
+pub(crate) fn proposal_outline() -> task::PeerPayload {
     let genesis = QuorumCertificate::genesis(CLUSTER.committee());
-    let block = Arc::new(Block::new(View::new(1), replica_index(1), genesis, Payload::new(batch())));
+    let block = Arc::new(Block::new(View::new(1), replica_index(1), genesis, Payload::new(command_batch())));
     let whole = Message::Proposal(Proposal { block, entry: None, signature: Signature::from_bytes([0; 64]) });
     let mut leader = Batches::new(replica_index(1), 0);
-    leader.record_sent(Millis::ZERO, &Message::Commands(batch()));
+    leader.record_sent(Millis::ZERO, &Message::Commands(command_batch()));
     task::PeerPayload::Batch(
         leader.outline(Millis::ZERO, replica_index(0), &whole).expect("the leader has the batch"),
     )
@@ -156,7 +156,7 @@ fn process_outputs(core: &mut Core, records: &mut Vec<ConsensusRecord>) -> bool 
         match signed {
             Output::Persist(record) | Output::Append(record) => records.push(record),
             Output::Commit(committed) => {
-                let (height, snapshot) = (committed.block.height(), state(0).id());
+                let (height, snapshot) = (committed.block.height(), state_snapshot(0).id());
                 let installed = core.installed_height();
                 let _ = core.handle(Millis::ZERO, Input::StateAt { height, snapshot, installed });
             }
@@ -181,7 +181,7 @@ fn assert_evidence_verifies(evidence: Evidence) {
 
 /// Returns a snapshot of the test application state numbered `which`. The replica under test has state
 /// number 0.
-fn state(which: u8) -> StateSnapshot {
+fn state_snapshot(which: u8) -> StateSnapshot {
     StateSnapshot::from_bytes(&[which]).expect("the state is within the size limit")
 }
 
@@ -221,7 +221,7 @@ pub fn fuzz_replica(bytes: &[u8]) {
                     core.handle(now, Input::Submit(command.expect("the command is within the size limit")));
             }
             _ => {
-                let (from, message) = peers.message(&mut script, core.view());
+                let (from, message) = peers.generate_message(&mut script, core.view());
                 if let Some(message) = message {
                     let _ = core.handle(now, Input::Message { from, message });
                 }
@@ -254,7 +254,11 @@ fn assert_one_vote_per_view(records: &[ConsensusRecord]) {
 
 impl ByzantinePeers {
     /// Generates the next message and its sender. Some messages are corrupted.
-    fn message(&mut self, script: &mut FuzzScript<'_>, view: View) -> (ReplicaIndex, Option<Message>) {
+    fn generate_message(
+        &mut self,
+        script: &mut FuzzScript<'_>,
+        view: View,
+    ) -> (ReplicaIndex, Option<Message>) {
         let from = replica_index(1 + script.pick(REPLICAS - 1));
         let message = match script.pick(16) {
             0 => return (from, borsh::from_slice(script.bytes()).ok()),
@@ -285,7 +289,7 @@ impl ByzantinePeers {
                 let (height, which) = (self.certificate(script).height, script.byte() % 2);
                 let chunk = borsh::to_vec(&(vec![script.byte() % 2], Vec::<Digest>::new()));
                 let chunk = borsh::from_slice(&chunk.expect("writing to memory does not fail"));
-                let root = state(which).id().root();
+                let root = state_snapshot(which).id().root();
                 Message::Chunks(Chunks { height, root, first: 0, chunks: chunk.into_iter().collect() })
             }
             7 => Message::BlockRequest(self.block_request(script)),
@@ -308,13 +312,13 @@ impl ByzantinePeers {
     }
 
     fn block_request(&self, script: &mut FuzzScript<'_>) -> BlockRequest {
-        let (target, target_height) = self.block(script);
+        let (target, target_height) = self.pick_block(script);
         BlockRequest { target, target_height, above: Height::new(script.number()) }
     }
 
     fn chunk_request(&self, script: &mut FuzzScript<'_>) -> ChunkRequest {
         let (height, which) = (self.certificate(script).height, script.byte() % 2);
-        ChunkRequest { height, root: state(which).id().root(), first: u32::from(which) }
+        ChunkRequest { height, root: state_snapshot(which).id().root(), first: u32::from(which) }
     }
 
     fn proposal(&mut self, script: &mut FuzzScript<'_>, view: View) -> Message {
@@ -336,7 +340,7 @@ impl ByzantinePeers {
     }
 
     fn vote(&self, script: &mut FuzzScript<'_>, voter: ReplicaIndex, view: View) -> Vote {
-        let (block, height) = self.block(script);
+        let (block, height) = self.pick_block(script);
         let view = nearby_view(script, view);
         let signature = self.sign(voter, StatementKind::Vote, &(view, height, block));
         Vote { view, height, block, voter, signature }
@@ -388,13 +392,13 @@ impl ByzantinePeers {
 
     fn checkpoint(&self, script: &mut FuzzScript<'_>) -> Checkpoint {
         let of = self.certificate(script);
-        let state = state(script.byte() % 2).id();
+        let state = state_snapshot(script.byte() % 2).id();
         Checkpoint { height: of.height, view: of.view, block: of.block, state }
     }
 
     fn stable_checkpoint(&self, script: &mut FuzzScript<'_>) -> StableCheckpoint {
         let qc = self.certificate(script);
-        let state = state(script.byte() % 2).id();
+        let state = state_snapshot(script.byte() % 2).id();
         let checkpoint = Checkpoint { height: qc.height, view: qc.view, block: qc.block, state };
         let sign = |signer: usize| {
             (replica_index(signer), self.sign(replica_index(signer), StatementKind::Checkpoint, &checkpoint))
@@ -403,7 +407,7 @@ impl ByzantinePeers {
         StableCheckpoint { certificate: CheckpointCertificate { checkpoint, signatures }, qc }
     }
 
-    fn block(&self, script: &mut FuzzScript<'_>) -> (BlockId, Height) {
+    fn pick_block(&self, script: &mut FuzzScript<'_>) -> (BlockId, Height) {
         let back = script.pick(self.blocks.len() + 1);
         let block = self.blocks.iter().rev().nth(back);
         block.map_or((QuorumCertificate::genesis(&self.committee).block, Height::ZERO), |block| {

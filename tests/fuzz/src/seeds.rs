@@ -14,7 +14,7 @@ use crate::{
         signed_stop_request,
     },
     evidence::{double_vote, invalid_certificate},
-    messages::{endorsement, outline},
+    messages::{endorsement, proposal_outline},
     script::FuzzScript,
     telemetry::NOW,
     world::{CLUSTER, POLICIES, REPLICAS, replica_index, signed_envelope},
@@ -98,7 +98,7 @@ fn link_seeds() -> Vec<Seed> {
     let mut seeds = vec![
         seed("frames", "connection", sent.iter().flat_map(LinkFrame::to_bytes).collect::<Vec<_>>()),
         seed("frames", "empty-data", LinkFrame::Data(Bytes::new()).to_bytes()),
-        seed("messages", "outline", encode_borsh(&outline())),
+        seed("messages", "outline", encode_borsh(&proposal_outline())),
         seed("messages", "endorsement", encode_borsh(&task::PeerPayload::Endorsement(endorsement.clone()))),
         seed(
             "endorsements",
@@ -112,7 +112,7 @@ fn link_seeds() -> Vec<Seed> {
 
 fn journal_seeds() -> Vec<Seed> {
     let run = ConsensusTrace::record_a_few_views();
-    let tick = tick_command();
+    let tick = clock_reading_command();
     let seals = [
         SigningRecord::Report { window: WindowIndex::new(100), head: tick.head, body: tick.body },
         SigningRecord::Endorsed {
@@ -312,7 +312,7 @@ fn document_seeds() -> Vec<Seed> {
     ]
 }
 
-fn tick_command() -> EncodedCommand {
+fn clock_reading_command() -> EncodedCommand {
     let tick = Tick { replica: replica_index(0), signed_at: UnixMillis::new(START_MS) };
     ControlCommand::Tick(tick.sign(&CLUSTER.committee().domain(0), &CLUSTER.replicas[0])).encode()
 }
@@ -326,7 +326,7 @@ fn command_seeds() -> Vec<Seed> {
         report(0, WindowIndex::new(100), START_MS + 12_000, false, crate::commands::example_summary());
     let envelope = signed_envelope(PLAN_TYPE, plan.to_bytes(), &CLUSTER.replicas[..3]);
     vec![
-        one("tick", tick_command()),
+        one("tick", clock_reading_command()),
         one("report", report.encode()),
         one("certified", ControlCommand::Certified { envelope }.encode()),
         one("receipt", ControlCommand::Receipt { envelope: receipt(&plan, 1, &CLUSTER.agents[0]) }.encode()),
@@ -343,7 +343,11 @@ fn telemetry_seeds() -> Vec<Seed> {
     let mut seeds = vec![
         seed("otlp", "gauge", [b"\x01".as_slice(), &gauge_body()].concat()),
         seed("otlp_compressed", "gauge", [b"\x01\x01\x00".as_slice(), &gauge_body()].concat()),
-        seed("recordings", "two", pack_requests(&[request(1, gauge_body()), request(2, Vec::new())])),
+        seed(
+            "recordings",
+            "two",
+            pack_requests(&[recorded_request(1, gauge_body()), recorded_request(2, Vec::new())]),
+        ),
         seed("recordings", "none", pack_requests(&[])),
     ];
     let recorded: &[(&str, &[u8])] = &[
@@ -428,7 +432,7 @@ fn gauge_body() -> Vec<u8> {
     request.to_string().into_bytes()
 }
 
-fn request(n: u64, body: Vec<u8>) -> RecordedRequest {
+fn recorded_request(n: u64, body: Vec<u8>) -> RecordedRequest {
     RecordedRequest {
         n,
         received_at_ms: n * 10,

@@ -15,7 +15,7 @@ const MAX_COMMANDS: usize = 24;
 
 /// Runs a generated log through one control cycle, installs that cycle's snapshot in a second cycle, and runs
 /// the rest of the log through both.
-pub fn snapshots(bytes: &[u8]) {
+pub fn fuzz_snapshots(bytes: &[u8]) {
     let (mut log, mut other, mut script) = (LogGenerator::new(), LogGenerator::new(), FuzzScript::new(bytes));
     let mut cycle = new_cycle(0);
     let commands = script.pick(MAX_COMMANDS);
@@ -51,7 +51,7 @@ pub fn snapshots(bytes: &[u8]) {
 }
 
 /// Tries to install arbitrary bytes as a snapshot.
-pub fn bytes(bytes: &[u8]) {
+pub fn fuzz_snapshot_bytes(bytes: &[u8]) {
     let mut cycle = new_cycle(0);
     let before = cycle.snapshot_root_digest();
     match cycle.install(bytes) {

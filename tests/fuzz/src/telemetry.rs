@@ -29,7 +29,7 @@ const MAX_BODY_BYTES: usize = 256 * 1024;
 pub const NOW: UnixMillis = UnixMillis::new(1_760_000_000_000);
 
 /// Decodes an OTLP body and summarises it into a window. The first byte selects protobuf or JSON.
-pub fn otlp(bytes: &[u8]) {
+pub fn fuzz_otlp(bytes: &[u8]) {
     let Some((form, body)) = bytes.split_first() else { return };
     let format = select_otlp_format(*form);
     // Replay uses a separate parser for the same bytes, so fuzz that too.
@@ -40,7 +40,7 @@ pub fn otlp(bytes: &[u8]) {
 
 /// Decodes a compressed OTLP body, or compresses a plain one and then decodes it. The leading bytes select
 /// the format and the compression.
-pub fn otlp_compressed(bytes: &[u8]) {
+pub fn fuzz_otlp_compressed(bytes: &[u8]) {
     let mut script = FuzzScript::new(bytes);
     let (format, is_gzip, is_compressed) = (select_otlp_format(script.byte()), script.flag(), script.flag());
     let encoding = if is_gzip { "gzip" } else { "deflate" };
@@ -69,7 +69,7 @@ pub fn otlp_compressed(bytes: &[u8]) {
 }
 
 /// Decodes a remote write body. The first byte selects whether the input is used as is or compressed first.
-pub fn remote_write(bytes: &[u8]) {
+pub fn fuzz_remote_write(bytes: &[u8]) {
     let Some((how, body)) = bytes.split_first() else { return };
     let compressed;
     let body = if how & 1 == 0 {
@@ -84,7 +84,7 @@ pub fn remote_write(bytes: &[u8]) {
 }
 
 /// Decodes the input as plain JSON samples.
-pub fn samples(bytes: &[u8]) {
+pub fn fuzz_samples(bytes: &[u8]) {
     if let Ok(batch) = BodyFormat::Samples.decode(bytes, None, MAX_BODY_BYTES) {
         ingest_and_check(&batch);
     }
@@ -117,7 +117,7 @@ fn ingest_and_check(batch: &Batch) {
 }
 
 /// Parses the input as a packed recording and checks that it round-trips.
-pub fn recordings(bytes: &[u8]) {
+pub fn fuzz_recordings(bytes: &[u8]) {
     let Ok(requests) = recording::parse(Path::new("fuzz"), bytes) else { return };
     let mut packed = Vec::new();
     recording::pack(&requests, &mut packed).expect("writing to memory does not fail");

@@ -58,7 +58,7 @@ impl Actuator for InMemoryTarget {
     }
 
     async fn set(&self, plan: &Certified<Plan>, aim: ApplyGoal, _: PlanAttempt) -> Result<(), ActuatorError> {
-        *self.state.lock().expect("the mutex is not poisoned") = aim.state_in(plan.document());
+        *self.state.lock().expect("the mutex is not poisoned") = aim.target_state_for(plan.document());
         self.sets.fetch_add(1, Ordering::SeqCst);
         Ok(())
     }

@@ -253,7 +253,7 @@ impl MockReplicaHandler {
                 let open = self.open.fetch_add(1, Ordering::SeqCst) + 1;
                 self.most_at_once.fetch_max(open, Ordering::SeqCst);
             }
-            let answered = self.answer(&mut stream, &asked);
+            let answered = self.answer_request(&mut stream, &asked);
             if is_heads {
                 self.open.fetch_sub(1, Ordering::SeqCst);
             }
@@ -262,7 +262,7 @@ impl MockReplicaHandler {
         Ok(())
     }
 
-    fn answer(&self, stream: &mut TcpStream, asked: &MockHttpRequest) -> io::Result<()> {
+    fn answer_request(&self, stream: &mut TcpStream, asked: &MockHttpRequest) -> io::Result<()> {
         let path = asked.path.as_str();
         if path.starts_with("/elsewhere") {
             self.followed.fetch_add(1, Ordering::SeqCst);

@@ -68,7 +68,7 @@ fn secret_scalar() -> Scalar {
     Scalar::from_bytes_mod_order(clamp_integer(half))
 }
 
-fn challenge(nonce: &[u8; 32], key: &[u8; 32], message: &[u8]) -> Scalar {
+fn ed25519_challenge(nonce: &[u8; 32], key: &[u8; 32], message: &[u8]) -> Scalar {
     let hash = Sha512::new().chain_update(nonce).chain_update(key).chain_update(message).finalize();
     Scalar::from_bytes_mod_order_wide(&hash.into())
 }
@@ -95,13 +95,13 @@ fn utf8_string(bytes: Vec<u8>) -> String {
 
 /// Returns test vectors with Ed25519 signatures (R, s) in which R encodes a small-order point and s is the
 /// challenge times the secret scalar. If R is the identity, the equation that OpenSSL checks holds.
-fn small_nonces() -> Vec<CraftedVector> {
+fn small_order_nonce_vectors() -> Vec<CraftedVector> {
     let (key, message) = (replica_keys()[0].public(), pae(PLAN_TYPE, &plan().to_bytes()));
     let points = EIGHT_TORSION.map(|point| point.compress().to_bytes());
     let nonces = points.iter().chain(&NON_CANONICAL_ENCODINGS).enumerate();
     nonces
         .map(|(number, nonce)| {
-            let s = challenge(nonce, &key.to_bytes(), &message) * secret_scalar();
+            let s = ed25519_challenge(nonce, &key.to_bytes(), &message) * secret_scalar();
             let crafted = signature(*nonce, s.to_bytes());
             CraftedVector {
                 what: format!("R is encoding {number} of the points of small order, s = k * a"),
@@ -115,7 +115,7 @@ fn small_nonces() -> Vec<CraftedVector> {
 /// Returns Ed25519 test vectors in which replica 0's public key has a small-order component, which no
 /// verifier detects. The signed plan is varied until a signature whose point R has small order satisfies the
 /// cofactorless verification equation.
-fn small_nonces_under_a_mixed_key() -> Vec<CraftedVector> {
+fn mixed_order_key_vectors() -> Vec<CraftedVector> {
     let torsion = EIGHT_TORSION[1];
     let mixed: EdwardsPoint = &secret_scalar() * ED25519_BASEPOINT_TABLE + torsion;
     let mixed = mixed.compress().to_bytes();
@@ -132,7 +132,7 @@ fn small_nonces_under_a_mixed_key() -> Vec<CraftedVector> {
                 ..plan()
             })
             .find_map(|plan| {
-                let k = challenge(&nonce, &mixed, &pae(PLAN_TYPE, &plan.to_bytes()));
+                let k = ed25519_challenge(&nonce, &mixed, &pae(PLAN_TYPE, &plan.to_bytes()));
                 let holds = -(torsion * k) == *nonce_point;
                 holds.then(|| {
                     plan_with_crafted_signature(
@@ -157,7 +157,7 @@ fn small_nonces_under_a_mixed_key() -> Vec<CraftedVector> {
 
 /// Returns test vectors in which the scalar s of a valid Ed25519 signature is replaced with a value that is
 /// not reduced modulo the group order.
-fn large_scalars() -> Vec<CraftedVector> {
+fn unreduced_scalar_vectors() -> Vec<CraftedVector> {
     let key = &replica_keys()[0];
     let good = *key.sign(&pae(PLAN_TYPE, &plan().to_bytes())).as_bytes();
     let (nonce, s) = good.split_first_chunk::<32>().expect("it has 64 bytes");
@@ -197,7 +197,7 @@ fn add_little_endian(a: [u8; 32], b: [u8; 32]) -> [u8; 32] {
 
 /// Returns roots in which one replica's key is not a curve point, is non-canonical or has small order. A
 /// quorum of the other replicas signs the plan.
-fn inadmissible_keys() -> Vec<CraftedVector> {
+fn invalid_key_vectors() -> Vec<CraftedVector> {
     let points = EIGHT_TORSION.map(|point| point.compress().to_bytes());
     // No curve point has y = 2. y = p + 3 and y = p + 4 are non-canonical encodings of other points.
     let others = [filled_bytes(2, 0, 0), filled_bytes(0xf0, 0xff, 0x7f), filled_bytes(0xf1, 0xff, 0x7f)];
@@ -218,7 +218,12 @@ fn inadmissible_keys() -> Vec<CraftedVector> {
 }
 
 fn generate_vectors() -> CraftedVectorFile {
-    let groups = [small_nonces(), small_nonces_under_a_mixed_key(), large_scalars(), inadmissible_keys()];
+    let groups = [
+        small_order_nonce_vectors(),
+        mixed_order_key_vectors(),
+        unreduced_scalar_vectors(),
+        invalid_key_vectors(),
+    ];
     CraftedVectorFile {
         about: "Every verifier of quorate's documents refuses each of these plans under its root; made by \
                 tests/integration/documents/crafted.rs"
@@ -245,7 +250,7 @@ fn crafted_documents_match_the_committed_vectors_and_all_three_verifiers_reject_
 }
 
 #[test]
-fn the_same_documents_pass_with_valid_signatures() {
+fn documents_with_valid_instead_of_crafted_signatures_are_accepted() {
     // This shows that the crafted part is the only reason why the documents above are rejected.
     let key = &replica_keys()[0];
     let good = plan_with_crafted_signature(
@@ -254,7 +259,7 @@ fn the_same_documents_pass_with_valid_signatures() {
         key.sign(&pae(PLAN_TYPE, &plan().to_bytes())),
     );
     assert!(library_accepts(&VerifierInput { plan: good, head: None, ..VerifierInput::valid() }));
-    let under_a_mixed_key = &small_nonces_under_a_mixed_key()[0];
+    let under_a_mixed_key = &mixed_order_key_vectors()[0];
     let others: Plan = Plan { cluster: Digest::of(&body_of(&under_a_mixed_key.root)), ..plan() };
     let plan = crate::harness::fixture::sign_envelope(PLAN_TYPE, others.to_bytes(), &replica_keys()[1..]);
     let root = under_a_mixed_key.root.clone().into_bytes();
@@ -289,7 +294,7 @@ for one in vectors["signatures"]:
 "#;
 
 #[test]
-fn the_script_refuses_every_encoding_that_the_formats_list() {
+fn the_python_verifier_rejects_every_listed_invalid_ed25519_encoding() {
     let vectors = include_str!("../../../docs/vectors/ed25519-refused.json");
     let reported = run_python(PYTHON_PRIMITIVES_TEST, vectors);
     assert_eq!(reported.lines().count(), 24, "{reported}");

@@ -51,7 +51,7 @@ fn signed_documents(root: &Root, owners: usize, epoch: u64) -> VerifierInput {
 }
 
 #[test]
-fn every_verifier_reads_every_kind_of_later_root() {
+fn every_verifier_accepts_every_kind_of_root_after_the_first_epoch() {
     let kinds = Protocol::ALL.into_iter().flat_map(|protocol| [(protocol, false), (protocol, true)]);
     assert_all_verifiers_return(
         true,

@@ -86,7 +86,7 @@ fn envelope_field(field: &str) -> String {
 }
 
 #[test]
-fn everything_that_is_well_formed_passes() {
+fn all_verifiers_accept_well_formed_documents() {
     let text = String::from_utf8(VerifierInput::valid().plan).expect("JSON is UTF-8");
     let (payload, kind) = (envelope_field("payload"), envelope_field("payloadType"));
     let fields = format!("\"payload\":\"{payload}\",\"payloadType\":\"{kind}\"");
@@ -199,7 +199,7 @@ fn too_few_wrong_or_repeated_signers_are_refused() {
 }
 
 #[test]
-fn another_cluster_epoch_type_or_plan_is_refused() {
+fn documents_for_the_wrong_cluster_epoch_type_or_plan_are_rejected() {
     let of = |plan: Plan| documents_with_plan_body(plan.to_bytes());
     let good = VerifierInput::valid();
     let head = good.head.clone().expect("it has one");
@@ -323,7 +323,7 @@ fn non_canonical_envelope_encodings_are_rejected() {
 }
 
 #[test]
-fn a_byte_order_mark_belongs_to_a_file_and_not_to_its_envelope() {
+fn a_byte_order_mark_is_skipped_in_files_but_rejected_by_the_library() {
     let (mut files, saved) = (
         DocumentFiles::new(),
         documents_with_plan([b"\xef\xbb\xbf".to_vec(), VerifierInput::valid().plan].concat()),
@@ -431,7 +431,7 @@ fn malformed_roots_and_oversized_documents_are_rejected_even_if_signed() {
 }
 
 #[test]
-fn receipts_of_other_agents_clusters_types_and_sizes_are_refused() {
+fn receipts_with_a_wrong_agent_cluster_type_or_size_are_rejected() {
     let (key, cluster) = (agent_key(), cluster_id(&root()));
     let verify = |envelope: &[u8]| VerifiedReceipt::verify(envelope, &key.public(), cluster).is_ok();
     assert!(verify(&signed_receipt(&receipt())));

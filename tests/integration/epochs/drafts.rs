@@ -90,7 +90,7 @@ fn a_root_that_cannot_work_is_not_signed() {
 }
 
 #[test]
-fn the_threshold_follows_the_number_of_owners_unless_the_draft_fixes_it() {
+fn the_signature_threshold_follows_the_number_of_owners_unless_the_draft_root_sets_it() {
     let home = create_cluster("0.0.0.0");
     let (home, propose) = (home.path(), "cluster propose next.toml --after c/root.json");
     run_in(home, &[], propose);

@@ -103,7 +103,7 @@ fn assert_agent_follows_from_first_root(cluster: &ManualCluster) {
 }
 
 #[test]
-fn every_reader_follows_the_chain_of_roots_into_the_third_epoch() {
+fn every_verifier_and_command_follows_the_chain_of_roots_into_the_third_epoch() {
     let (cluster, engine) = start_loaded_cluster();
     let home = cluster.directory.path();
     let mut plan = save_documents(&cluster, 1, None);

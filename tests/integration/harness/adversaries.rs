@@ -10,7 +10,7 @@ use std::{
 };
 
 /// Builds the `quorate-byzantine` binary and returns its path.
-pub(crate) fn program() -> PathBuf {
+pub(crate) fn build_byzantine_binary() -> PathBuf {
     let replica = Path::new(env!("CARGO_BIN_EXE_quorate"));
     let profile = replica.parent().expect("the binary has a parent directory");
     let target = profile.parent().expect("the profile directory is inside the target directory");

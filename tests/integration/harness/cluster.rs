@@ -224,15 +224,15 @@ impl DevTestCluster {
     /// Waits for `quorate dev` to exit.
     pub(crate) fn wait_for_exit(&mut self) -> ExitStatus {
         let status = poll(|| self.dev.try_wait().expect("the child process can be awaited"));
-        self.expect_found(status, "`quorate dev` to end")
+        self.unwrap_or_report_timeout(status, "`quorate dev` to end")
     }
 
     /// Polls `look` until it returns a value. Panics on timeout.
     pub(crate) fn eventually<T>(&self, what: &str, look: impl FnMut() -> Option<T>) -> T {
-        self.expect_found(poll(look), what)
+        self.unwrap_or_report_timeout(poll(look), what)
     }
 
-    fn expect_found<T>(&self, found: Option<T>, what: &str) -> T {
+    fn unwrap_or_report_timeout<T>(&self, found: Option<T>, what: &str) -> T {
         found.unwrap_or_else(|| {
             let events = fs::read_to_string(self.directory().join("events.jsonl")).unwrap_or_default();
             let newest: Vec<&str> = events.lines().rev().take(12).collect();
@@ -307,7 +307,7 @@ impl DevTestCluster {
             .expect("the replica has a replacement process");
         let (_, mut child) = self.replacements.remove(at);
         let status = poll(|| child.try_wait().expect("the child process can be awaited"));
-        self.expect_found(status, "a replacement process to exit")
+        self.unwrap_or_report_timeout(status, "a replacement process to exit")
     }
 
     /// Stops all replicas gracefully, so that their journals can be read.

@@ -24,7 +24,7 @@ pub(crate) fn get(address: SocketAddr, path: &str) -> Option<Vec<u8>> {
 
 /// Sends a GET request and returns the status and body.
 pub(crate) fn get_with_status(address: SocketAddr, path: &str) -> Option<(u16, Vec<u8>)> {
-    exchange(address, &format!("GET {path} HTTP/1.1\r\n"), &[], TIMEOUT)
+    send_and_receive(address, &format!("GET {path} HTTP/1.1\r\n"), &[], TIMEOUT)
 }
 
 fn body_if_success((status, body): (u16, Vec<u8>)) -> Option<Vec<u8>> {
@@ -38,13 +38,13 @@ pub(crate) fn post_json(address: SocketAddr, path: &str, body: &[u8]) -> Option<
 
 /// Posts JSON and returns the response status and body.
 pub(crate) fn post(address: SocketAddr, path: &str, body: &[u8]) -> Option<(u16, Vec<u8>)> {
-    exchange(address, &post_request_head(path, body), body, TIMEOUT)
+    send_and_receive(address, &post_request_head(path, body), body, TIMEOUT)
 }
 
 /// Posts JSON with a short timeout, so that a frozen process does not block the caller.
 pub(crate) fn post_best_effort(address: SocketAddr, path: &str, body: &[u8]) {
     // Failed requests are not retried.
-    let _ = exchange(address, &post_request_head(path, body), body, SHORT_TIMEOUT);
+    let _ = send_and_receive(address, &post_request_head(path, body), body, SHORT_TIMEOUT);
 }
 
 fn post_request_head(path: &str, body: &[u8]) -> String {
@@ -52,7 +52,12 @@ fn post_request_head(path: &str, body: &[u8]) -> String {
     format!("POST {path} HTTP/1.1\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n")
 }
 
-fn exchange(address: SocketAddr, head: &str, body: &[u8], timeout: Duration) -> Option<(u16, Vec<u8>)> {
+fn send_and_receive(
+    address: SocketAddr,
+    head: &str,
+    body: &[u8],
+    timeout: Duration,
+) -> Option<(u16, Vec<u8>)> {
     let mut stream = TcpStream::connect_timeout(&address, timeout).ok()?;
     stream.set_read_timeout(Some(timeout)).ok()?;
     stream.set_write_timeout(Some(timeout)).ok()?;
@@ -65,10 +70,10 @@ fn exchange(address: SocketAddr, head: &str, body: &[u8], timeout: Duration) -> 
     let body = answer.split_off(end + 4);
     let status = std::str::from_utf8(answer.strip_prefix(b"HTTP/1.1 ")?.get(..3)?).ok()?;
     let is_chunked = String::from_utf8_lossy(&answer).contains("transfer-encoding: chunked");
-    Some((status.parse().ok()?, if is_chunked { join_chunks(&body)? } else { body }))
+    Some((status.parse().ok()?, if is_chunked { decode_chunked_body(&body)? } else { body }))
 }
 
-fn join_chunks(mut rest: &[u8]) -> Option<Vec<u8>> {
+fn decode_chunked_body(mut rest: &[u8]) -> Option<Vec<u8>> {
     let mut body = Vec::new();
     loop {
         let end = rest.windows(2).position(|bytes| bytes == b"\r\n")?;

@@ -210,7 +210,7 @@ impl ManualCluster {
         answer["plans"].as_array()?.last().cloned()
     }
 
-    pub(crate) fn segments(&self, index: usize) -> Vec<PathBuf> {
+    pub(crate) fn journal_segments(&self, index: usize) -> Vec<PathBuf> {
         let entries = fs::read_dir(self.layout.replica(index).join("journal")).expect("the replica has run");
         let mut segments: Vec<PathBuf> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
         segments.retain(|path| path.extension().is_some_and(|extension| extension == "journal"));
@@ -218,17 +218,17 @@ impl ManualCluster {
         segments
     }
 
-    pub(crate) fn checkpoint(&self, index: usize) -> Option<Height> {
+    pub(crate) fn checkpoint_height(&self, index: usize) -> Option<Height> {
         Some(self.status(index)?.checkpoint?.height)
     }
 
     /// Waits until a replica has made `count` more checkpoints, and returns the height of its latest
     /// checkpoint.
     pub(crate) fn wait_for_checkpoints(&self, index: usize, count: u64) -> Height {
-        let from = self.checkpoint(index).map_or(0, Height::number);
+        let from = self.checkpoint_height(index).map_or(0, Height::number);
         let wanted = Height::new(from + count * CHECKPOINT_INTERVAL);
         self.eventually(&format!("a checkpoint at {wanted} of r{index}"), || {
-            self.checkpoint(index).filter(|height| *height >= wanted)
+            self.checkpoint_height(index).filter(|height| *height >= wanted)
         })
     }
 

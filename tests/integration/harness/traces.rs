@@ -70,7 +70,7 @@ impl MockTraceCollector {
     }
 
     /// Returns all spans whose parent was not received in the same trace.
-    pub(crate) fn orphans(&self) -> Vec<ReceivedSpan> {
+    pub(crate) fn orphan_spans(&self) -> Vec<ReceivedSpan> {
         let taken = lock(&self.collected);
         let known: BTreeSet<_> = taken.spans.iter().map(|span| (&span.trace, &span.span)).collect();
         let has_no_parent =
@@ -95,7 +95,7 @@ async fn receive_spans(State(taken): State<Arc<Mutex<CollectedSpans>>>, body: By
         return StatusCode::BAD_REQUEST;
     };
     for of_resource in request.resource_spans {
-        let instance = instance_of(of_resource.resource.as_ref());
+        let instance = service_instance_id(of_resource.resource.as_ref());
         for span in of_resource.scope_spans.into_iter().flat_map(|of_scope| of_scope.spans) {
             taken.spans.push(ReceivedSpan {
                 instance: instance.clone(),
@@ -109,7 +109,7 @@ async fn receive_spans(State(taken): State<Arc<Mutex<CollectedSpans>>>, body: By
     StatusCode::OK
 }
 
-fn instance_of(resource: Option<&Resource>) -> String {
+fn service_instance_id(resource: Option<&Resource>) -> String {
     let attributes = resource.map_or(&[][..], |resource| &resource.attributes);
     let named = attributes.iter().find(|attribute| attribute.key == "service.instance.id");
     match named.and_then(|attribute| attribute.value.as_ref()?.value.as_ref()) {

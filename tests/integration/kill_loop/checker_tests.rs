@@ -43,7 +43,7 @@ impl CheckerInput {
         Self { frames: Vec::new(), journals: journals.into_iter().collect() }
     }
 
-    fn and_journal(mut self, of: u16, journal: JournalAudit) -> Self {
+    fn with_journal(mut self, of: u16, journal: JournalAudit) -> Self {
         self.journals.push((of, journal));
         self
     }
@@ -97,14 +97,14 @@ fn proposal(block: Arc<Block>) -> Message {
     Message::Proposal(Proposal { block, entry, signature })
 }
 
-fn timeout_with_entry(sender: u16, high_qc: QuorumCertificate, entry: Option<TimeoutCertificate>) -> Message {
+fn build_timeout(sender: u16, high_qc: QuorumCertificate, entry: Option<TimeoutCertificate>) -> Message {
     let view = View::new(5);
     let signature = sign(sender, StatementKind::Timeout, HOTSTUFF2, &(view, high_qc.view));
     Message::Timeout(Timeout { view, high_qc, entry, sender: ReplicaIndex::new(sender), signature })
 }
 
 fn timeout(sender: u16, high_qc: QuorumCertificate) -> Message {
-    timeout_with_entry(sender, high_qc, None)
+    build_timeout(sender, high_qc, None)
 }
 
 /// Builds a timeout message that carries a timeout certificate for the previous view, signed by `signers`.
@@ -117,7 +117,7 @@ fn timeout_with_certificate(signers: &[u16]) -> Message {
         signature: sign(*signer, StatementKind::Timeout, HOTSTUFF2, &(view, genesis.view)),
     });
     let entry = TimeoutCertificate { view, timeouts: parts.collect(), high_qc: genesis.clone() };
-    timeout_with_entry(0, genesis, Some(entry))
+    build_timeout(0, genesis, Some(entry))
 }
 
 fn report(signed_at: u64) -> Message {
@@ -137,16 +137,22 @@ fn report(signed_at: u64) -> Message {
     Message::Commands(vec![command])
 }
 
-fn subject() -> EndorsementSubject {
+fn example_plan_subject() -> EndorsementSubject {
     EndorsementSubject { kind: SubjectKind::Plan, number: 3, of: "airflow/extract_pool".to_owned() }
 }
 
 fn endorsement(digest: &[u8]) -> PeerPayload {
     let digest = Digest::of(digest);
-    let pledge = sign(2, StatementKind::Endorsement, NO_PROTOCOL, &(subject(), digest));
+    let pledge = sign(2, StatementKind::Endorsement, NO_PROTOCOL, &(example_plan_subject(), digest));
     let signature = key(2).sign(b"the document");
     let signer = ReplicaIndex::new(2);
-    PeerPayload::Endorsement(Endorsement { subject: subject(), digest, signer, signature, pledge })
+    PeerPayload::Endorsement(Endorsement {
+        subject: example_plan_subject(),
+        digest,
+        signer,
+        signature,
+        pledge,
+    })
 }
 
 fn checkpoint(state: &[u8]) -> Message {
@@ -159,7 +165,7 @@ fn checkpoint(state: &[u8]) -> Message {
 
 /// Returns proposals that carry the certificates of the first block and of its child, which together commit
 /// the first block.
-fn committed_by_certificates(mark: u8) -> Vec<Message> {
+fn committing_proposals(mark: u8) -> Vec<Message> {
     let parent = first_block(mark);
     let child = block(2, certificate(&[0, 1, 2], &parent), mark);
     let grandchild = block(3, certificate(&[0, 1, 2], &child), mark);
@@ -202,7 +208,7 @@ fn first_conflict_under(protocol: Protocol, shown: &CheckerInput) -> Option<Stri
 }
 
 #[test]
-fn the_checker_accuses_no_honest_replica() {
+fn the_equivocation_checker_accuses_no_honest_replica() {
     let (one, other) = (first_block(0), first_block(1));
     let votes = [0, 1, 2].map(|voter| Message::Vote(vote(voter, &one)));
     let later = block(2, certificate(&[0, 1, 2], &one), 0);
@@ -239,16 +245,16 @@ fn the_checker_accuses_no_honest_replica() {
         (
             "the journal contains the vote seen on the wire",
             CheckerInput::messages([Message::Vote(vote(0, &one))])
-                .and_journal(0, journal_with_votes(&[&one, &later])),
+                .with_journal(0, journal_with_votes(&[&one, &later])),
         ),
         (
             "the vote seen on the wire is older than the journal",
             CheckerInput::messages([Message::Vote(vote(0, &one))])
-                .and_journal(0, journal_with_votes(&[&later])),
+                .with_journal(0, journal_with_votes(&[&later])),
         ),
         (
             "commits by certificates and in journals agree",
-            CheckerInput::messages(committed_by_certificates(0)).and_journal(3, journal_with_commit(&one)),
+            CheckerInput::messages(committing_proposals(0)).with_journal(3, journal_with_commit(&one)),
         ),
         ("a timeout certificate of a quorum", CheckerInput::messages([timeout_with_certificate(&[0, 1, 2])])),
     ];
@@ -259,7 +265,7 @@ fn the_checker_accuses_no_honest_replica() {
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "one table of cases, each a few lines")]
-fn the_checker_reports_every_conflict() {
+fn the_equivocation_checker_reports_every_conflict() {
     let (one, other) = (first_block(0), first_block(1));
     let later = block(2, certificate(&[0, 1, 2], &one), 0);
     let another_key = Vote { signature: vote(1, &one).signature, ..vote(0, &one) };
@@ -309,13 +315,13 @@ fn the_checker_reports_every_conflict() {
             "another vote in the journal",
             differ,
             CheckerInput::messages([Message::Vote(vote(0, &one))])
-                .and_journal(0, journal_with_votes(&[&other])),
+                .with_journal(0, journal_with_votes(&[&other])),
         ),
         (
             "a vote that the journal does not hold",
             "which its journal does not hold",
             CheckerInput::messages([Message::Vote(vote(0, &later))])
-                .and_journal(0, journal_with_votes(&[&one])),
+                .with_journal(0, journal_with_votes(&[&one])),
         ),
         (
             "a vote that its member did not sign",
@@ -345,7 +351,7 @@ fn the_checker_reports_every_conflict() {
         (
             "another block than the certificates commit",
             "have different blocks committed",
-            CheckerInput::messages(committed_by_certificates(0)).and_journal(3, journal_with_commit(&other)),
+            CheckerInput::messages(committing_proposals(0)).with_journal(3, journal_with_commit(&other)),
         ),
     ];
     for (name, expected, shown) in cases {
@@ -355,7 +361,7 @@ fn the_checker_reports_every_conflict() {
 }
 
 #[test]
-fn the_checker_reports_conflicts_in_pbft() {
+fn the_equivocation_checker_reports_conflicts_in_pbft() {
     const PBFT: u8 = 3;
     let (one, other) = (first_block(0), first_block(1));
     let signed = |kind, voter, view: u64, block: &Block| {

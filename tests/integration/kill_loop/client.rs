@@ -52,9 +52,9 @@ impl OperatorLoop {
                 }
                 let what = if counter % 2 == 1 {
                     stopped = counter;
-                    stop()
+                    stop_action()
                 } else {
-                    resume(&key, stopped)
+                    resume_action(&key, stopped)
                 };
                 let request = request(&root, counter, what);
                 acknowledged.extend(submit_and_wait(&request, &key, replicas[index]));
@@ -65,24 +65,24 @@ impl OperatorLoop {
     }
 
     /// Stops the thread and returns all acknowledged requests.
-    pub(crate) fn end(self) -> Vec<AcknowledgedRequest> {
+    pub(crate) fn stop_and_join(self) -> Vec<AcknowledgedRequest> {
         self.ended.store(true, Ordering::Relaxed);
         self.thread.join().expect("the client thread does not panic")
     }
 }
 
-fn targets() -> TargetSelection {
+fn target_selection() -> TargetSelection {
     TargetSelection::These([TargetId::new(TARGET).expect("a valid name")].into())
 }
 
-fn stop() -> OperatorAction {
-    OperatorAction::Stop { targets: targets(), mode: StopMode::Hold }
+fn stop_action() -> OperatorAction {
+    OperatorAction::Stop { targets: target_selection(), mode: StopMode::Hold }
 }
 
 /// Returns a resume action that lifts the operator's own stop requests, up to and including the one with
 /// counter `stopped`.
-fn resume(key: &SecretKey, stopped: u64) -> OperatorAction {
-    OperatorAction::Resume { targets: targets(), seen: [(key.public().id(), stopped)].into() }
+fn resume_action(key: &SecretKey, stopped: u64) -> OperatorAction {
+    OperatorAction::Resume { targets: target_selection(), seen: [(key.public().id(), stopped)].into() }
 }
 
 fn request(root: &VerifiedRoot, counter: u64, request: OperatorAction) -> OperatorRequest {

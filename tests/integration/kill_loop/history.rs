@@ -25,8 +25,8 @@ pub(crate) fn write(replica_files: &[&Path], journals: usize, blocks: u64) {
         .map(|file| Membership::read(&config(file)).expect("the cluster was created"))
         .collect();
     let written = replica_files.iter().zip(&members).take(journals);
-    let mut journals: Vec<_> = written.map(|(file, member)| journal(file, member)).collect();
-    let mut cores: Vec<Core> = members.iter().map(core).collect();
+    let mut journals: Vec<_> = written.map(|(file, member)| open_journal(file, member)).collect();
+    let mut cores: Vec<Core> = members.iter().map(new_consensus_core).collect();
     let mut underway: VecDeque<(usize, usize, Message)> = VecDeque::new();
     let mut turn = 0_u64;
     while cores[0].committed_height() < Height::new(blocks) {
@@ -50,7 +50,7 @@ pub(crate) fn write(replica_files: &[&Path], journals: usize, blocks: u64) {
     }
 }
 
-fn journal(replica_file: &Path, member: &Membership) -> Journal<FileDisk> {
+fn open_journal(replica_file: &Path, member: &Membership) -> Journal<FileDisk> {
     let identity = Identity { cluster: member.root.committee().cluster(), key: member.key.public().id() };
     let disk = FileDisk::open(&config(replica_file).data_dir.join("journal"))
         .expect("no replica has the journal open");
@@ -59,7 +59,7 @@ fn journal(replica_file: &Path, member: &Membership) -> Journal<FileDisk> {
     Journal::open(disk, config, |_| {}).expect("the directory is empty").0
 }
 
-fn core(member: &Membership) -> Core {
+fn new_consensus_core(member: &Membership) -> Core {
     let consensus = Config {
         committee: Arc::new(member.root.committee().clone()),
         me: member.me,

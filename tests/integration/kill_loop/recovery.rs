@@ -17,7 +17,7 @@ use tokio::runtime::Runtime;
 
 use super::{
     BACKLOG, DevTestCluster, OperatorLoop, Options, REPLICAS, height, history, http, processes,
-    short_cooldowns,
+    short_cooldown_options,
 };
 use crate::harness;
 use quorate_api::status::StatusSnapshot;
@@ -72,7 +72,7 @@ fn recovery_times_are_measured_and_printed() {
         ("all four started again at once, until the next block", ClusterUnderLoad::measure_full_restart),
         (
             "two of four resumed after being frozen for 10 s, until the next block",
-            ClusterUnderLoad::measure_half_frozen,
+            ClusterUnderLoad::measure_half_cluster_freeze,
         ),
     ];
     for (what, measure) in kinds {
@@ -112,7 +112,7 @@ impl ClusterUnderLoad {
         let server = server.expect("Postgres is installed");
         let url = server.url("quorate_{replica}");
         let more = ["--no-agents", "--database-url", &url].map(str::to_owned).to_vec();
-        let cluster = DevTestCluster::start(&Options { more, ..short_cooldowns() });
+        let cluster = DevTestCluster::start(&Options { more, ..short_cooldown_options() });
         let engine = cluster.start_engine();
         engine.set_backlog(BACKLOG);
         Self { cluster, client: None, _engine: engine, server: Some(server), server_dir, runtime }
@@ -192,7 +192,7 @@ impl ClusterUnderLoad {
     }
 
     /// Measures recovery after two of four replicas were frozen, which resembles a partition into two halves.
-    fn measure_half_frozen(&mut self) -> Vec<Millis> {
+    fn measure_half_cluster_freeze(&mut self) -> Vec<Millis> {
         let one = |_| {
             let still = [1, 2].map(|index| self.cluster.replica_process(index));
             still.iter().for_each(|process| processes::signal(*process, processes::Signal::STOP));
@@ -222,7 +222,7 @@ impl ClusterUnderLoad {
 
 impl Drop for ClusterUnderLoad {
     fn drop(&mut self) {
-        drop(self.client.take().map(OperatorLoop::end));
+        drop(self.client.take().map(OperatorLoop::stop_and_join));
     }
 }
 

@@ -64,7 +64,7 @@ impl ExportTimes {
         metric(name, "", Data::Gauge(Gauge { data_points: vec![point] }))
     }
 
-    pub(super) fn ratio(self, name: &str, value: f64) -> Metric {
+    pub(super) fn ratio_gauge(self, name: &str, value: f64) -> Metric {
         metric(name, "1", Data::Gauge(Gauge { data_points: vec![self.point(&[], Number::AsDouble(value))] }))
     }
 

@@ -309,7 +309,7 @@ pub(super) fn all_symptoms_requests(at: ScenarioWindow) -> Vec<EngineRequest> {
     ])
 }
 
-pub(super) fn rate_limited_source(at: ScenarioWindow) -> Vec<EngineRequest> {
+pub(super) fn rate_limited_requests(at: ScenarioWindow) -> Vec<EngineRequest> {
     application_export(vec![
         counter(at, "partner.answers", &[("status", "200")], 10, 5),
         counter(at, "partner.answers", &[("status", "429")], 0, 5),
@@ -336,6 +336,6 @@ pub(super) fn service_requests(at: ScenarioWindow) -> Vec<EngineRequest> {
         counter(at, "api.answers", &[], 100, 400),
         counter(at, "api.work_seconds", &[], 20, 80),
         export.gauge("api.waiting", &[], at.pick(0, 150)),
-        export.ratio("api.busy_share", at.pick(0.3, 0.95)),
+        export.ratio_gauge("api.busy_share", at.pick(0.3, 0.95)),
     ])
 }

@@ -5,7 +5,7 @@ use super::{
     engines::{
         AirflowFault, ArgoFault, TemporalFault, airflow_requests, all_symptoms_requests, argo_requests,
         dagster_requests, drop_during_incident, job_queue_requests, pool_deadlock, prefect_requests,
-        race_events, rate_limited_source, service_requests, temporal_requests,
+        race_events, rate_limited_requests, service_requests, temporal_requests,
     },
     timeline::ScenarioWindow,
 };
@@ -364,7 +364,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "the source answers 429",
         targets: "",
         minutes: [1, 1, 21],
-        engine: rate_limited_source,
+        engine: rate_limited_requests,
         expected: &[
             ("turned-away", ExpectedReaction::Plan(Goal::State("45"))),
             ("source-is-calm", ExpectedReaction::Restore(Goal::State("49"))),

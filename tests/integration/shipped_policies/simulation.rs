@@ -164,18 +164,18 @@ impl ScenarioReplica {
         let closed = self.monitor.close(window).expect("windows close in order");
         let reported_at = window.close(WINDOW).plus(self.genesis.parameters.grace);
         self.cycle.report(window, closed.summary, &closed.unseen, reported_at);
-        self.settle(reported_at);
+        self.run_until_idle(reported_at);
         for delay in [Millis::new(100), self.genesis.parameters.settle] {
             let now = reported_at.plus(delay);
             self.cycle.tick(now);
-            self.settle(now);
+            self.run_until_idle(now);
         }
     }
 
-    fn settle(&mut self, now: UnixMillis) {
+    fn run_until_idle(&mut self, now: UnixMillis) {
         loop {
             while let Some(output) = self.cycle.poll_output() {
-                self.handle(output, now);
+                self.handle_cycle_output(output, now);
             }
             if self.submitted.is_empty() {
                 return;
@@ -193,17 +193,17 @@ impl ScenarioReplica {
         }
     }
 
-    fn handle(&mut self, output: CycleOutput, now: UnixMillis) {
+    fn handle_cycle_output(&mut self, output: CycleOutput, now: UnixMillis) {
         match output {
             CycleOutput::Submit(command) => self.submitted.push(command),
             CycleOutput::Folded(folded) => {
                 for change in &folded.changes {
-                    self.record(change, now);
+                    self.record_fold_change(change, now);
                 }
             }
             CycleOutput::Decided(decided) => {
                 for (index, line) in decided.report.policies.into_iter().enumerate() {
-                    self.observation(index).decision = Some(line.decision);
+                    self.latest_observation(index).decision = Some(line.decision);
                 }
             }
             CycleOutput::Alarm(alarm) => panic!("a single honest replica raises no alarm: {alarm:?}"),
@@ -215,29 +215,29 @@ impl ScenarioReplica {
         }
     }
 
-    fn record(&mut self, change: &FoldChange, now: UnixMillis) {
+    fn record_fold_change(&mut self, change: &FoldChange, now: UnixMillis) {
         assert!(!matches!(change, FoldChange::ReceiptRefused { .. }), "{change:?}");
         if let FoldChange::WindowClosed(closed) = change {
             for index in 0..self.histories.len() {
-                let readings = self.genesis.readings_of(index, &closed.readings);
-                self.observation(index).readings = readings;
+                let readings = self.genesis.readings_for_policy(index, &closed.readings);
+                self.latest_observation(index).readings = readings;
             }
         } else if let FoldChange::Found { finding, .. } = change {
             let name =
                 finding.policy.as_ref().unwrap_or_else(|| panic!("the loop itself failed: {finding:?}"));
             let index = self.genesis.policy_index(name).expect("a finding names a policy");
-            self.observation(index).symptom = Some(finding.symptom);
+            self.latest_observation(index).symptom = Some(finding.symptom);
         } else if let FoldChange::PlanLogged(certified) = change {
             let plan = certified.document();
             let index =
                 self.genesis.policies.iter().position(|policy| Digest::of_value(policy) == plan.policy);
-            self.observation(index.expect("a plan names a policy")).plan =
+            self.latest_observation(index.expect("a plan names a policy")).plan =
                 Some((plan.preconditions.state, plan.desired));
             self.apply(plan, now);
         }
     }
 
-    fn observation(&mut self, index: usize) -> &mut PolicyObservation {
+    fn latest_observation(&mut self, index: usize) -> &mut PolicyObservation {
         self.histories[index].last_mut().expect("a window has started")
     }
 

@@ -13,7 +13,7 @@ use quorate_types::{Envelope, from_strict_json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// Returns a chain of plans with the sequence numbers 10, 20 and so on.
-fn chain(length: u64) -> Vec<Certified<Plan>> {
+fn plan_chain(length: u64) -> Vec<Certified<Plan>> {
     let mut plans: Vec<Certified<Plan>> = Vec::new();
     for number in 1..=length {
         let prev = plans.last().map_or(Digest::ZERO, Certified::digest);
@@ -26,7 +26,7 @@ fn chain(length: u64) -> Vec<Certified<Plan>> {
     plans
 }
 
-async fn store(plans: &[Certified<Plan>]) -> (StoreWriter, String) {
+async fn store_plans(plans: &[Certified<Plan>]) -> (StoreWriter, String) {
     let (mut writer, _, url) = fresh_store().await;
     let changes = plans.iter().map(|plan| FoldChange::PlanLogged(plan.clone().into())).collect();
     writer.apply(&block(1, changes), SIGNED_VIEW).await.expect("the block has the next height");
@@ -52,7 +52,7 @@ fn envelopes(plans: &[Certified<Plan>]) -> Vec<Envelope> {
 
 /// Requests and parses plans as released agents and clients do. Also returns whether the response is marked
 /// as incomplete.
-async fn released_request(replica: &ReplicaClient, after: u64) -> (Vec<Envelope>, bool) {
+async fn request_as_old_client(replica: &ReplicaClient, after: u64) -> (Vec<Envelope>, bool) {
     let address = replica.url().trim_start_matches("http://");
     let mut stream = tokio::net::TcpStream::connect(address).await.expect("it listens");
     let request = format!("GET /v1/plans?target={}&after={after} HTTP/1.0\r\n\r\n", target());
@@ -65,25 +65,25 @@ async fn released_request(replica: &ReplicaClient, after: u64) -> (Vec<Envelope>
 }
 
 #[tokio::test]
-async fn evicted_plans_are_served_from_the_database_to_new_and_released_clients() {
-    let plans = chain(70);
+async fn evicted_plans_are_served_from_the_database_to_new_and_old_clients() {
+    let plans = plan_chain(70);
     // The database is one plan behind the feed.
-    let (_writer, url) = store(&plans[..69]).await;
+    let (_writer, url) = store_plans(&plans[..69]).await;
     let replica = serve(&plans[68..], &url).await;
     for (limit, first) in [(1, 69), (20, 50), (100, 0)] {
         let history = replica.plans(&target(), limit).await.expect("the request gets a response");
         assert_eq!((Vec::from(history.plans), history.unavailable), (envelopes(&plans[first..]), None));
     }
     let newest_64 = (envelopes(&plans[6..22]), false);
-    assert_eq!(released_request(&replica, 0).await, newest_64);
+    assert_eq!(request_as_old_client(&replica, 0).await, newest_64);
     let named_by_an_old_head = (envelopes(&plans[66..]), false);
-    assert_eq!(released_request(&replica, 669).await, named_by_an_old_head);
+    assert_eq!(request_as_old_client(&replica, 669).await, named_by_an_old_head);
 }
 
 #[tokio::test]
 async fn plans_that_the_database_lacks_or_cannot_serve_are_reported_as_unavailable() {
-    let plans = chain(4);
-    let (_writer, url) = store(&[plans[0].clone(), plans[2].clone()]).await;
+    let plans = plan_chain(4);
+    let (_writer, url) = store_plans(&[plans[0].clone(), plans[2].clone()]).await;
     let cases = [
         (url.clone(), 3, "does not have the requested plans"),
         (url.replace("test_", "missing_"), 1, "cannot read"),
@@ -93,23 +93,23 @@ async fn plans_that_the_database_lacks_or_cannot_serve_are_reported_as_unavailab
         let history = replica.plans(&target(), 20).await.expect("the request gets a response");
         assert_eq!(history.plans.len(), served);
         assert!(history.unavailable.as_ref().is_some_and(|it| it.contains(reason)), "{history:?}");
-        assert!(released_request(&replica, 0).await.1);
-        assert_eq!(released_request(&replica, 39).await, (envelopes(&plans[3..]), false));
+        assert!(request_as_old_client(&replica, 0).await.1);
+        assert_eq!(request_as_old_client(&replica, 39).await, (envelopes(&plans[3..]), false));
         assert_eq!(replica.plans(&target(), 1).await.expect("the request gets a response").unavailable, None);
     }
 }
 
 #[tokio::test]
 async fn a_removed_targets_plans_are_served_even_after_the_connection_was_cut() {
-    let plans = chain(2);
-    let (_writer, url) = store(&plans).await;
+    let plans = plan_chain(2);
+    let (_writer, url) = store_plans(&plans).await;
     let replica = serve(&[], &url).await;
-    assert_eq!(released_request(&replica, 0).await, (envelopes(&plans), false));
+    assert_eq!(request_as_old_client(&replica, 0).await, (envelopes(&plans), false));
     let cut = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity
                WHERE datname = current_database() AND application_name = 'quorate archive reader'";
     let mut connection = PgConnection::connect(&url).await.expect("the server answers");
     assert_eq!(sqlx::query(cut).fetch_all(&mut connection).await.expect("it is allowed").len(), 1);
-    assert_eq!(released_request(&replica, 0).await, (envelopes(&plans), false));
+    assert_eq!(request_as_old_client(&replica, 0).await, (envelopes(&plans), false));
 }
 
 #[tokio::test]

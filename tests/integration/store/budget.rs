@@ -42,25 +42,29 @@ async fn large_windows_come_back_exactly_and_are_packed_only_under_rules_2() {
         }
         assert_eq!(store.windows().await, windows.each_ref().map(StoredWindow::from));
         let statistics = async |table| {
-            count(&url, &format!("(SELECT DISTINCT start_at, statistic FROM {table}) AS s")).await
+            count_rows(&url, &format!("(SELECT DISTINCT start_at, statistic FROM {table}) AS s")).await
         };
         assert_eq!(statistics("window_values").await, statistics("all_values").await, "dashboards list them");
         let rows = match rules {
-            Rules::One => (count(&url, "dashboard_values").await, 2_200),
+            Rules::One => (count_rows(&url, "dashboard_values").await, 2_200),
             Rules::Two | Rules::Three => (statistics("all_values").await, 0),
         };
-        assert_eq!((count(&url, "window_values").await, count(&url, "readings").await), rows, "{rules}");
+        assert_eq!(
+            (count_rows(&url, "window_values").await, count_rows(&url, "readings").await),
+            rows,
+            "{rules}"
+        );
     }
 }
 
-async fn sweep(writer: &mut StoreWriter, most_bytes: Option<i64>) {
+async fn sweep_to_budget(writer: &mut StoreWriter, most_bytes: Option<i64>) {
     writer.set_budget(StorageBudget { most_bytes, ..PACKING });
     let keep = NonZeroU32::new(14).expect("not zero");
     while writer.sweep(keep, MIDNIGHT).await.expect("no other session holds a lock").has_more {}
 }
 
 #[tokio::test]
-async fn over_its_budget_a_database_loses_its_oldest_days_but_neither_today_nor_a_plan() {
+async fn a_database_over_its_size_budget_drops_its_oldest_days_but_keeps_today_and_all_plans() {
     let (mut writer, store, url) = fresh_store().await;
     writer.set_budget(PACKING);
     let mut changes =
@@ -70,19 +74,19 @@ async fn over_its_budget_a_database_loses_its_oldest_days_but_neither_today_nor_
             FoldChange::WindowClosed(large_window(MIDNIGHT.minus(DAY.times(4 - cycle)), cycle))
         }));
     writer.apply(&block(1, changes), SIGNED_VIEW).await.expect("the block has the next height");
-    sweep(&mut writer, None).await;
+    sweep_to_budget(&mut writer, None).await;
     let mut connection = PgConnection::connect(&url).await.expect("the server answers");
     let size = "SELECT sum(pg_total_relation_size(relid))::bigint FROM pg_stat_user_tables";
     let bytes: i64 = sqlx::query_scalar(size).fetch_one(&mut connection).await.expect("it is a number");
     for (most, left) in [(2 * bytes, &[1, 2, 3, 4][..]), ((bytes - 1) / 9 * 10, &[2, 3, 4]), (1, &[4])] {
-        sweep(&mut writer, Some(most)).await;
+        sweep_to_budget(&mut writer, Some(most)).await;
         assert_eq!(store.windows().await.iter().map(|window| window.cycle).collect::<Vec<_>>(), left);
         assert_eq!(
-            partitions(&url).await.iter().filter(|name| name.starts_with("packed")).count(),
+            list_partitions(&url).await.iter().filter(|name| name.starts_with("packed")).count(),
             2 * left.len()
         );
     }
-    assert_eq!(count(&url, "plans").await, 1);
+    assert_eq!(count_rows(&url, "plans").await, 1);
 }
 
 #[tokio::test]
@@ -95,7 +99,10 @@ async fn heads_are_kept_as_long_as_windows_unless_they_exceed_their_budget() {
     let now = i64::try_from(MIDNIGHT.as_millis()).expect("it fits");
     sqlx::query(hourly).bind(now).execute(&mut connection).await.expect("the heads are inserted");
     for (most, left) in [(None, 14 * 24 + 1), (Some(10_000_000), 101), (Some(1), 1)] {
-        sweep(&mut writer, most).await;
-        assert_eq!((count(&url, "heads").await, count(&url, "heads WHERE number = 1000").await), (left, 1));
+        sweep_to_budget(&mut writer, most).await;
+        assert_eq!(
+            (count_rows(&url, "heads").await, count_rows(&url, "heads WHERE number = 1000").await),
+            (left, 1)
+        );
     }
 }

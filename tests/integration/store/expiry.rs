@@ -45,7 +45,7 @@ async fn store_five_days() -> (StoreWriter, String) {
     (writer, url)
 }
 
-async fn keep_days(writer: &mut StoreWriter, days: u32) {
+async fn sweep_with_retention(writer: &mut StoreWriter, days: u32) {
     let days = NonZeroU32::new(days).expect("it is not zero");
     while writer.sweep(days, MIDNIGHT).await.expect("nothing blocks it").has_more {}
 }
@@ -54,13 +54,16 @@ async fn keep_days(writer: &mut StoreWriter, days: u32) {
 async fn everything_but_the_audit_trail_expires_with_the_windows() {
     let (mut writer, url) = store_five_days().await;
     for (days, left) in [(14, 5), (2, 3)] {
-        keep_days(&mut writer, days).await;
+        sweep_with_retention(&mut writer, days).await;
         for table in ["merged_windows", "conduct_facts", "advice", "window_gaps", "block_headers"] {
-            assert_eq!(count(&url, table).await, left, "{table} within {days} days");
+            assert_eq!(count_rows(&url, table).await, left, "{table} within {days} days");
         }
-        assert_eq!((count(&url, "series").await, count(&url, "all_values").await), (left + 1, 2 * left));
+        assert_eq!(
+            (count_rows(&url, "series").await, count_rows(&url, "all_values").await),
+            (left + 1, 2 * left)
+        );
         for table in ["plans", "certificates", "receipts"] {
-            assert_eq!(count(&url, table).await, 5, "{table}");
+            assert_eq!(count_rows(&url, table).await, 5, "{table}");
         }
     }
 }
@@ -72,8 +75,8 @@ async fn no_series_expires_while_a_window_stored_by_an_older_version_remains() {
                                  UPDATE series SET last_used = NULL WHERE name = 'day 3'";
     let mut connection = PgConnection::connect(&url).await.expect("the server answers");
     sqlx::raw_sql(as_an_earlier_program).execute(&mut connection).await.expect("the rows exist");
-    keep_days(&mut writer, 2).await;
-    assert_eq!((count(&url, "series").await, count(&url, "all_values").await), (6, 6));
-    keep_days(&mut writer, 1).await;
-    assert_eq!((count(&url, "series").await, count(&url, "all_values").await), (3, 4));
+    sweep_with_retention(&mut writer, 2).await;
+    assert_eq!((count_rows(&url, "series").await, count_rows(&url, "all_values").await), (6, 6));
+    sweep_with_retention(&mut writer, 1).await;
+    assert_eq!((count_rows(&url, "series").await, count_rows(&url, "all_values").await), (3, 4));
 }

@@ -60,9 +60,9 @@ async fn a_replica_keeps_its_database_in_the_next_epoch_with_a_new_index_and_new
 }
 
 #[tokio::test]
-async fn the_signed_height_never_decreases_but_is_ignored_after_an_older_version_stores_a_block() {
+async fn the_last_signed_height_never_decreases_but_reads_as_zero_after_an_older_release_stores_a_block() {
     let (mut writer, _, url) = fresh_store().await;
-    writer.note_signed(SIGNED_VIEW, Height::new(120));
+    writer.record_signed_view(SIGNED_VIEW, Height::new(120));
     writer.apply(&block(1, vec![]), SIGNED_VIEW).await.expect("the block has the next height");
     writer.close().await;
     let mut restarted = open(&url, identity()).await.expect("the database belongs to this replica");
@@ -215,7 +215,7 @@ async fn a_locked_table_is_reported_as_locked_and_nothing_of_the_block_is_stored
     let refused = writer.apply(&first, SIGNED_VIEW).await.expect_err("the table is locked");
     assert_eq!(refused.failure_kind(), StoreFailureKind::Locked, "{refused:?}");
     blocking.rollback().await.expect("the server answers");
-    assert_eq!(count(&url, "block_headers").await, 0);
+    assert_eq!(count_rows(&url, "block_headers").await, 0);
     assert_eq!(
         writer.apply(&first, SIGNED_VIEW).await.expect("the block has the next height"),
         ApplyOutcome::Applied
@@ -248,9 +248,13 @@ async fn daily_partitions_are_created_ahead_and_dropped_when_old_without_blockin
         }
     }
     assert_eq!(dropped, 8, "two daily partitions for each of four tables");
-    assert_eq!(count(&url, "refusals").await, 0, "refusals older than the remaining windows are deleted");
+    assert_eq!(
+        count_rows(&url, "refusals").await,
+        0,
+        "refusals older than the remaining windows are deleted"
+    );
     let left: Vec<String> =
-        partitions(&url).await.into_iter().filter(|name| name.starts_with("read")).collect();
+        list_partitions(&url).await.into_iter().filter(|name| name.starts_with("read")).collect();
     assert_eq!(left, ["readings_20261118", "readings_20261119", "readings_20261120", "readings_20261121"]);
     let all = store.windows().await;
     assert_eq!(all.iter().map(|window| window.cycle).collect::<Vec<_>>(), [3, 4, 5]);
@@ -286,7 +290,7 @@ async fn a_partition_held_by_a_long_read_is_dropped_by_a_later_sweep() {
     reading.rollback().await.expect("the server answers");
     let swept = writer.sweep(keep, MIDNIGHT).await.expect("no other session holds a lock");
     assert_eq!((swept.dropped, swept.has_more), (3, false));
-    assert!(partitions(&url).await.iter().all(|name| !name.ends_with("20261111")));
+    assert!(list_partitions(&url).await.iter().all(|name| !name.ends_with("20261111")));
 }
 
 #[tokio::test]
@@ -323,7 +327,7 @@ async fn a_leftover_detached_partition_is_dropped_and_its_day_accepts_rows_again
         writer.apply(&next, SIGNED_VIEW).await.expect("the block has the next height"),
         ApplyOutcome::Applied
     );
-    assert!(partitions(&url).await.contains(&"readings_20261120".to_owned()));
+    assert!(list_partitions(&url).await.contains(&"readings_20261120".to_owned()));
 }
 
 #[tokio::test]
@@ -364,7 +368,7 @@ async fn rows_of_an_older_schema_survive_the_migration() {
     let applied = writer.applied();
     assert_eq!(
         (applied.height, applied.digest, applied.signed_view),
-        (Height::new(2), digest_at(2), View::ZERO)
+        (Height::new(2), block_digest_at(2), View::ZERO)
     );
     let store = TableReader(url.clone());
     let findings = store.findings().await;
@@ -396,7 +400,7 @@ async fn a_database_of_the_first_release_opens_with_all_its_rows() {
         ["block_headers", "window_values", "readings", "heads", "merged_windows", "findings", "series"];
     let mut before = Vec::new();
     for table in tables {
-        before.push(count(&url, table).await);
+        before.push(count_rows(&url, table).await);
     }
 
     let root = include_bytes!("../../data/released/41e5dad/root.json");
@@ -411,7 +415,7 @@ async fn a_database_of_the_first_release_opens_with_all_its_rows() {
     let plan = Certified::<Plan>::verify(&newest.plans[0], &committee).expect("a quorum signed it");
     assert_eq!(plan.document().seq.number(), 31);
     for (table, before) in tables.iter().zip(before) {
-        assert_eq!((before > 0, count(&url, table).await), (true, before), "{table}");
+        assert_eq!((before > 0, count_rows(&url, table).await), (true, before), "{table}");
     }
 }
 

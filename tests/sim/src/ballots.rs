@@ -29,12 +29,12 @@ impl Ballots {
     }
 
     /// Returns the digest of the policies in force.
-    pub(crate) fn in_force(&self) -> Digest {
+    pub(crate) fn active_policies_digest(&self) -> Digest {
         Digest::of_value(&self.in_force)
     }
 
     /// Returns whether a policy with this digest is in force.
-    pub(crate) fn has(&self, policy: Digest) -> bool {
+    pub(crate) fn has_active_policy(&self, policy: Digest) -> bool {
         self.in_force.iter().any(|known| Digest::of_value(known) == policy)
     }
 
@@ -43,7 +43,8 @@ impl Ballots {
         match request {
             OperatorAction::ChangePolicies { in_force, policies, .. } => {
                 let wanted = policies.resolve(&self.in_force);
-                *in_force == self.in_force() && wanted.is_some_and(|wanted| wanted != self.in_force)
+                *in_force == self.active_policies_digest()
+                    && wanted.is_some_and(|wanted| wanted != self.in_force)
             }
             OperatorAction::WithdrawPolicies {} => self.votes.contains_key(&by),
             OperatorAction::Stop { .. }

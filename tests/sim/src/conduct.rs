@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use crate::{
     Scenario, SeedOutcome, adversary::AdversaryKind, disk::Crash, liveness::baseline_scenario,
-    requests::turn_responses_on, run, scenario::ScenarioFault, telemetry::SimulatedTelemetry,
+    requests::enable_conduct_penalties, run, scenario::ScenarioFault, telemetry::SimulatedTelemetry,
 };
 use quorate_knowledge::conduct::{ConductFact, ConductResponse, ThreatLevel, comma_separated};
 use quorate_types::{Protocol, ReplicaIndex};
@@ -31,7 +31,7 @@ pub fn fault_free_scenario(replicas: usize, protocol: Protocol) -> Scenario {
     Scenario {
         protocol,
         adversaries_report: true,
-        errands: turn_responses_on(&everybody).into(),
+        errands: enable_conduct_penalties(&everybody).into(),
         telemetry: Some(Arc::new(SimulatedTelemetry::from_seed(1, FAULT_DURATION_MS, true))),
         ..baseline_scenario(replicas, FAULT_DURATION_MS)
     }

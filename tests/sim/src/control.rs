@@ -147,13 +147,13 @@ impl ControlDriver {
     /// ended and its last windows have been processed. That end time is the same for all replicas. Otherwise
     /// a replica whose clock was set back would keep reporting long-closed windows and prevent the cluster
     /// from becoming idle.
-    pub(crate) fn next_tick_ms(&self) -> Option<u64> {
+    pub(crate) fn next_timer_ms(&self) -> Option<u64> {
         (self.next_tick_ms < self.telemetry.end_ms()).then_some(self.next_tick_ms)
     }
 
     /// Reports the windows that are due and advances the control cycle's clock, if its periodic timer has
     /// expired.
-    pub(crate) fn tick(&mut self, now_ms: u64, observed: &ConductCounts) {
+    pub(crate) fn run_timer_if_due(&mut self, now_ms: u64, observed: &ConductCounts) {
         if now_ms < self.next_tick_ms {
             return;
         }

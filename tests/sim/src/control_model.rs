@@ -11,7 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     ballots::Ballots,
-    requests::{OPERATORS, agent_key, is_admissible, operator_key, operator_name, owner_of_operator, target},
+    requests::{
+        OPERATORS, agent_key, is_valid_agent_key, operator_key, operator_name, owner_of_operator, target,
+    },
     telemetry::{TARGETS, approvals, owner},
 };
 use quorate_cycle::FoldedBlock;
@@ -202,7 +204,7 @@ impl ControlModel {
     /// Returns the digest of the policies in force.
     #[must_use]
     pub fn policies(&self) -> Digest {
-        self.ballots.in_force()
+        self.ballots.active_policies_digest()
     }
 
     /// Returns, for each operator with an active stop, the counter value in that operator's newest stop
@@ -250,8 +252,8 @@ impl ControlModel {
                 self.now = Some(*now);
                 if rises { Ok(()) } else { Err(format!("agreed time moved back to {now}")) }
             }
-            FoldChange::WindowClosed(closed) => self.enter_cycle(closed.cycle.number()),
-            FoldChange::Gap { cycle, .. } => self.enter_cycle(cycle.number()),
+            FoldChange::WindowClosed(closed) => self.advance_cycle_number(closed.cycle.number()),
+            FoldChange::Gap { cycle, .. } => self.advance_cycle_number(cycle.number()),
             FoldChange::PlanLogged(certified) => {
                 let (plan, digest) = (certified.document().clone(), certified.digest());
                 let index = TARGETS.iter().position(|name| *name == plan.target.as_str());
@@ -342,7 +344,7 @@ impl ControlModel {
         }
     }
 
-    fn enter_cycle(&mut self, cycle: u64) -> Result<(), String> {
+    fn advance_cycle_number(&mut self, cycle: u64) -> Result<(), String> {
         let before = std::mem::replace(&mut self.cycle, cycle);
         if cycle == before + 1 { Ok(()) } else { Err(format!("control cycle {cycle} after {before}")) }
     }
@@ -356,7 +358,7 @@ impl ControlModel {
             return Err(format!("a plan was logged for {}, which is not a target", plan.target));
         };
         let before = book.logged.get(&book.newest).copied().unwrap_or(Digest::ZERO);
-        let what = if !self.ballots.has(plan.policy) {
+        let what = if !self.ballots.has_active_policy(plan.policy) {
             "by a policy that is not in force"
         } else if !book.stopped_by.is_empty() {
             "while the target is stopped"
@@ -419,7 +421,7 @@ impl ControlModel {
                 let new = Digest::of(ed25519.as_bytes());
                 self.targets.get(target).is_some_and(|book| {
                     let replaceable = replaces.is_none_or(|replaced| book.bound.contains(&replaced));
-                    owns(book) && is_admissible(*ed25519) && !book.bound.contains(&new) && replaceable
+                    owns(book) && is_valid_agent_key(*ed25519) && !book.bound.contains(&new) && replaceable
                 })
             }
             OperatorAction::UnbindAgent { target, keyid } => self
@@ -429,7 +431,7 @@ impl ControlModel {
             OperatorAction::ChangeAgents { targets, bind, unbind } => targets.iter().all(|target| {
                 self.targets.get(target).is_some_and(|book| {
                     let keeps_one = book.bound.iter().any(|key| Some(*key) != *unbind);
-                    owns(book) && bind.map_or(keeps_one, is_admissible)
+                    owns(book) && bind.map_or(keeps_one, is_valid_agent_key)
                 })
             }),
             request @ (OperatorAction::ChangePolicies { .. } | OperatorAction::WithdrawPolicies {}) => {

@@ -186,7 +186,7 @@ impl SimDiskState {
         let mut lost = false;
         for file in files.values_mut().filter(|file| file.dropped) {
             lost |= file.synced < file.bytes.len();
-            file.tear(fault_counts, stream);
+            file.tear_unsynced_bytes(fault_counts, stream);
         }
         lost
     }
@@ -197,10 +197,10 @@ impl SimDiskState {
         if let Some(file) = self.files.get_mut(name) {
             file.bytes.extend_from_slice(&bytes[..fits]);
         }
-        self.fail(name, true)
+        self.inject_failure(name, true)
     }
 
-    fn fail<T>(&mut self, name: &str, full: bool) -> Result<T, DiskError> {
+    fn inject_failure<T>(&mut self, name: &str, full: bool) -> Result<T, DiskError> {
         self.has_failed = true;
         *self.fault_counts.entry(if full { "disk full" } else { "sync failed" }).or_default() += 1;
         let name = name.to_owned();
@@ -226,7 +226,7 @@ impl SimDiskState {
         });
         for file in files.values_mut() {
             lost |= file.synced < file.bytes.len() || !file.cut.is_empty();
-            file.tear(fault_counts, stream);
+            file.tear_unsynced_bytes(fault_counts, stream);
         }
         *durable_names = files.keys().cloned().collect();
         lost
@@ -236,7 +236,7 @@ impl SimDiskState {
 impl SimFile {
     /// Simulates a torn write: keeps some, all or none of the file's unsynced bytes, and may corrupt those
     /// that it keeps.
-    fn tear(&mut self, met: &mut BTreeMap<&'static str, u64>, stream: &mut Stream) {
+    fn tear_unsynced_bytes(&mut self, met: &mut BTreeMap<&'static str, u64>, stream: &mut Stream) {
         let cut = std::mem::take(&mut self.cut);
         if !cut.is_empty() && stream.chance(500) {
             self.bytes.truncate(self.synced);
@@ -273,7 +273,7 @@ impl Disk for SimDisk {
 
     fn create(&mut self, name: &str) -> Result<(), DiskError> {
         if self.0.borrow().full {
-            return self.0.borrow_mut().fail(name, true);
+            return self.0.borrow_mut().inject_failure(name, true);
         }
         self.with_state(name, |state| {
             let new = !state.files.contains_key(name);
@@ -303,7 +303,7 @@ impl Disk for SimDisk {
             }
             Some(())
         })?;
-        if fails { self.0.borrow_mut().fail(name, false) } else { Ok(()) }
+        if fails { self.0.borrow_mut().inject_failure(name, false) } else { Ok(()) }
     }
 
     fn sync_folder(&mut self) -> Result<(), DiskError> {

@@ -229,13 +229,13 @@ impl EpochSimulation {
         for member in self.members.keys().copied().collect::<Vec<_>>() {
             self.enter_epoch(member, None)?;
         }
-        self.push(POLL_INTERVAL_MS, EpochEvent::Beat);
+        self.schedule_event(POLL_INTERVAL_MS, EpochEvent::Beat);
         while let Some(((at_ms, _), event)) = self.events.pop_first() {
             self.now_ms = at_ms;
             if self.loss.is_pending() && self.has_converged() {
                 self.lose_the_quorum();
             }
-            if self.loss.is_over() && self.has_converged() {
+            if self.loss.is_recovered() && self.has_converged() {
                 self.stats.heights = self.applied.len() as u64;
                 return Ok(self.stats);
             }
@@ -279,7 +279,7 @@ impl EpochSimulation {
         states.len() == 1 && !states.contains(&None)
     }
 
-    fn push(&mut self, after_ms: u64, event: EpochEvent) {
+    fn schedule_event(&mut self, after_ms: u64, event: EpochEvent) {
         self.sequence += 1;
         self.events.insert((self.now_ms + after_ms, self.sequence), event);
     }
@@ -336,7 +336,7 @@ impl EpochSimulation {
 
     /// Passes a member the proof of how its current epoch ended. Returns whether the member accepted the
     /// proof.
-    fn deliver_ending(
+    fn deliver_end_proof(
         &mut self,
         who: u8,
         ending: &EpochEndProof,

@@ -199,7 +199,7 @@ impl Invariants {
 
     /// Returns the number of committed heights that contain commands.
     #[must_use]
-    pub const fn busy_heights(&self) -> u64 {
+    pub const fn non_empty_height_count(&self) -> u64 {
         self.non_empty_heights
     }
 

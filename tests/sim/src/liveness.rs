@@ -147,12 +147,12 @@ impl fmt::Display for LivenessResult {
 pub fn cases() -> Vec<LivenessCase> {
     let mut cases = Vec::new();
     for replicas in [4, 7, 10] {
-        cases.push(dead_leaders(replicas));
+        cases.push(silent_leaders_case(replicas));
     }
-    cases.push(even_partitions());
-    cases.push(changing_partitions());
+    cases.push(even_partitions_case());
+    cases.push(changing_partitions_case());
     for replicas in [4, 7] {
-        cases.push(hidden_locks(replicas));
+        cases.push(hidden_locks_case(replicas));
         cases.push(power_loss_case(replicas));
         cases.push(one_slow_replica_case(replicas));
         cases.push(early_timeouts_case(replicas));
@@ -215,7 +215,7 @@ fn subsets(replicas: usize, size: usize) -> Vec<Vec<usize>> {
 
 /// Builds the liveness test case in which f replicas are silent, with one scenario for each choice of those
 /// replicas.
-fn dead_leaders(replicas: usize) -> LivenessCase {
+fn silent_leaders_case(replicas: usize) -> LivenessCase {
     let faults = CommitteeSize::new(replicas).map_or(0, CommitteeSize::faults);
     let scenario = |dead: Vec<usize>| {
         let mut scenario = baseline_scenario(replicas, 10);
@@ -242,7 +242,7 @@ fn with_client_load(mut scenario: Scenario) -> Scenario {
 
 /// Builds the liveness case of every partition of four replicas into two pairs, with durations from less than
 /// one view to many views.
-fn even_partitions() -> LivenessCase {
+fn even_partitions_case() -> LivenessCase {
     let lengths = [300, 900, 1_100, 2_600, 5_000, 9_000, 20_000, 60_000];
     let scenario = |(left, for_ms): ([usize; 2], u64)| {
         let mut scenario = with_client_load(baseline_scenario(4, for_ms + 2_000));
@@ -256,7 +256,7 @@ fn even_partitions() -> LivenessCase {
 
 /// Builds the liveness case of consecutive partitions of four replicas into two pairs, each with different
 /// pairs.
-fn changing_partitions() -> LivenessCase {
+fn changing_partitions_case() -> LivenessCase {
     let scenario = |each_ms: u64| {
         let mut scenario = with_client_load(baseline_scenario(4, 12 * each_ms + 1_000));
         let halves = [[0, 1], [0, 2], [0, 3]].into_iter().cycle().take(12);
@@ -272,7 +272,7 @@ fn changing_partitions() -> LivenessCase {
 
 /// Builds the liveness test case in which f adversaries repeatedly make a single honest replica lock on a
 /// block, even after the other faults end.
-fn hidden_locks(replicas: usize) -> LivenessCase {
+fn hidden_locks_case(replicas: usize) -> LivenessCase {
     let faults = CommitteeSize::new(replicas).map_or(0, CommitteeSize::faults);
     let scenario = |seed| {
         let mut scenario = with_client_load(baseline_scenario(replicas, 30_000));
@@ -290,7 +290,7 @@ fn hidden_locks(replicas: usize) -> LivenessCase {
 /// Builds the case of f adversaries that time out every view before it starts, even after the other faults
 /// end.
 fn early_timeouts_case(replicas: usize) -> LivenessCase {
-    let LivenessCase { scenarios, .. } = hidden_locks(replicas);
+    let LivenessCase { scenarios, .. } = hidden_locks_case(replicas);
     let with_impatient = |mut scenario: Scenario| {
         scenario.adversaries.iter_mut().for_each(|(_, kind)| *kind = AdversaryKind::Impatient);
         scenario

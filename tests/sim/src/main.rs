@@ -40,11 +40,11 @@ struct SimArgs {
     #[arg(long, value_delimiter = ',', value_enum)]
     byzantine: Vec<AdversaryKind>,
     /// Consensus protocol. By default the seed chooses
-    #[arg(long, value_parser = protocol())]
+    #[arg(long, value_parser = protocol_parser())]
     protocol: Option<Protocol>,
 }
 
-fn protocol() -> impl TypedValueParser<Value = Protocol> {
+fn protocol_parser() -> impl TypedValueParser<Value = Protocol> {
     PossibleValuesParser::new(Protocol::ALL.map(Protocol::name))
         .try_map(|name| Protocol::named(&name).ok_or("unknown protocol"))
 }
@@ -88,7 +88,7 @@ enum SimCommand {
         #[command(flatten)]
         seeds: SeedArgs,
         /// Consensus protocol. By default the seed chooses
-        #[arg(long, value_parser = protocol())]
+        #[arg(long, value_parser = protocol_parser())]
         protocol: Option<Protocol>,
     },
     /// Simulate committees that grow, shrink and lose their quorum
@@ -151,7 +151,7 @@ fn simulate(arguments: &SimArgs) -> io::Result<bool> {
         Some(seed) => run_one_seed(seed, arguments)?,
         None => run_many_seeds(arguments)?,
     };
-    write!(io::stdout(), "{}", report.details())?;
+    write!(io::stdout(), "{}", report.format_details())?;
     // A single seed may be idle, so activity is only checked for a range of seeds.
     let idle = arguments.run.seed.is_none() && !report.is_busy();
     if idle {
@@ -303,7 +303,7 @@ fn simulate_stress(seeds: SeedArgs, protocol: Option<Protocol>) -> io::Result<bo
             print_violation(&command, outcome.seed, outcome.violation)
         },
     )?;
-    writeln!(io::stdout(), "{}{report}", report.details())?;
+    writeln!(io::stdout(), "{}{report}", report.format_details())?;
     Ok(report.violations == 0)
 }
 

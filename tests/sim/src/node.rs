@@ -307,7 +307,7 @@ impl SimNode {
         let now = self.clock.reading_at(now_ms);
         let Some(running) = &mut self.running else { return Ok(()) };
         if let Some(control) = &mut running.control {
-            control.tick(now_ms, running.core.conduct_counts());
+            control.run_timer_if_due(now_ms, running.core.conduct_counts());
             if let Some(caution) = control.take_timer_adjustment() {
                 running.core.handle(now, Input::Caution(caution))?;
             }
@@ -443,7 +443,7 @@ impl SimNode {
     pub fn next_wake_ms(&self) -> Option<u64> {
         let running = self.running.as_ref()?;
         let timer = running.core.next_timeout().map(|shown| self.clock.virtual_time_of(shown));
-        let beat = running.control.as_ref().and_then(ControlDriver::next_tick_ms);
+        let beat = running.control.as_ref().and_then(ControlDriver::next_timer_ms);
         [timer, beat].into_iter().flatten().min()
     }
 

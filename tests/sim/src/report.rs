@@ -166,7 +166,7 @@ impl SimulationReport {
     /// Formats the counts of faults, adversary messages, network messages and control commands as lines of
     /// text.
     #[must_use]
-    pub fn details(&self) -> String {
+    pub fn format_details(&self) -> String {
         let faults = self.faults.iter().map(|(name, count)| format!("  {name}: {count}\n"));
         let reached = self.reached.iter().map(|(kind, reached)| {
             let AdversaryStats { seeds, taken, refused, undecodable } = reached;

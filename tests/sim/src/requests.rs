@@ -101,7 +101,7 @@ pub fn bad_key(stream: &mut Stream) -> Digest {
 
 /// Returns whether the key may be bound to a target.
 #[must_use]
-pub fn is_admissible(key: Digest) -> bool {
+pub fn is_valid_agent_key(key: Digest) -> bool {
     BAD_KEYS.iter().all(|bad| bad.parse() != Ok(key))
 }
 
@@ -123,7 +123,7 @@ pub fn schedule_conduct_vote(
 /// Schedules an operator vote at the start of a run that enables conduct responses (penalties for
 /// misbehaviour), with quarantines short enough to end within the run.
 #[must_use]
-pub fn turn_responses_on(everybody: &[ReplicaIndex]) -> [ScheduledRequest; 2] {
+pub fn enable_conduct_penalties(everybody: &[ReplicaIndex]) -> [ScheduledRequest; 2] {
     let settings = ConductSettings {
         respond: true,
         quarantine_ms: Millis::from_secs(240),
@@ -183,8 +183,8 @@ pub fn generate_requests(
             ScheduledRequest { at_ms, at, what }
         })
         .collect();
-    errands.extend(policy_changes(seed, heal_ms, window, everybody));
-    errands.extend(short_stops(seed, heal_ms, window, everybody));
+    errands.extend(generate_policy_changes(seed, heal_ms, window, everybody));
+    errands.extend(generate_short_stops(seed, heal_ms, window, everybody));
     errands.sort_by_key(|errand| errand.at_ms);
     // Most runs end by resuming all stopped targets, so that new plans must follow.
     if stream.chance(700) {
@@ -202,7 +202,7 @@ pub fn generate_requests(
 
 /// Generates policy change requests. Usually another operator signs the same change a little later, and
 /// sometimes one withdraws.
-fn policy_changes(
+fn generate_policy_changes(
     seed: u64,
     heal_ms: u64,
     window: Millis,
@@ -237,7 +237,12 @@ fn policy_changes(
 }
 
 /// Generates brief stops of all targets, timed for when a window's plans may be in flight.
-fn short_stops(seed: u64, heal_ms: u64, window: Millis, everybody: &[ReplicaIndex]) -> Vec<ScheduledRequest> {
+fn generate_short_stops(
+    seed: u64,
+    heal_ms: u64,
+    window: Millis,
+    everybody: &[ReplicaIndex],
+) -> Vec<ScheduledRequest> {
     let mut stream = Stream::new(seed, Cause::Requests, 3);
     let window_ms = window.as_millis();
     let mut errands = Vec::new();

@@ -50,7 +50,7 @@ fn vote_bytes(committee: &Committee, kind: u8, view: View, height: Height, block
     body.extend_from_slice(&view.number().to_le_bytes());
     body.extend_from_slice(&height.number().to_le_bytes());
     body.extend_from_slice(block.as_bytes());
-    signed_bytes(committee, kind, protocol(committee), &body)
+    signed_bytes(committee, kind, protocol_code(committee), &body)
 }
 
 /// Returns the signed bytes of a proposal: the view, the block ID and the digest of its certificates.
@@ -67,7 +67,7 @@ pub fn proposal(
     body.extend_from_slice(&view.number().to_le_bytes());
     body.extend_from_slice(block.as_bytes());
     body.extend_from_slice(Digest::of(&certificates).as_bytes());
-    signed_bytes(committee, PROPOSAL, protocol(committee), &body)
+    signed_bytes(committee, PROPOSAL, protocol_code(committee), &body)
 }
 
 /// Returns the signed bytes of an endorsement: its subject and digest.
@@ -87,16 +87,21 @@ pub fn view_change(
     decided: &QuorumCertificate,
     prepared: Option<&PreparedBlock>,
 ) -> Vec<u8> {
-    signed_bytes(committee, VIEW_CHANGE, protocol(committee), &view_and_digest(view, &(decided, prepared)))
+    signed_bytes(
+        committee,
+        VIEW_CHANGE,
+        protocol_code(committee),
+        &encode_view_and_digest(view, &(decided, prepared)),
+    )
 }
 
 /// Returns the signed bytes of a new-view message: the view and the digest of its view changes.
 #[must_use]
 pub fn new_view(committee: &Committee, view: View, changes: &[ViewChange]) -> Vec<u8> {
-    signed_bytes(committee, NEW_VIEW, protocol(committee), &view_and_digest(view, &changes))
+    signed_bytes(committee, NEW_VIEW, protocol_code(committee), &encode_view_and_digest(view, &changes))
 }
 
-fn view_and_digest(view: View, rest: &impl BorshSerialize) -> Vec<u8> {
+fn encode_view_and_digest(view: View, rest: &impl BorshSerialize) -> Vec<u8> {
     let rest = borsh::to_vec(rest).expect("writing to memory does not fail");
     [view.number().to_le_bytes().as_slice(), Digest::of(&rest).as_bytes()].concat()
 }
@@ -107,7 +112,7 @@ pub fn timeout(committee: &Committee, view: View, high_qc_view: View) -> Vec<u8>
     let mut body = Vec::with_capacity(16);
     body.extend_from_slice(&view.number().to_le_bytes());
     body.extend_from_slice(&high_qc_view.number().to_le_bytes());
-    signed_bytes(committee, TIMEOUT, protocol(committee), &body)
+    signed_bytes(committee, TIMEOUT, protocol_code(committee), &body)
 }
 
 /// Returns the signed bytes of a checkpoint vote.
@@ -121,10 +126,10 @@ pub fn checkpoint(committee: &Committee, checkpoint: &Checkpoint) -> Vec<u8> {
     body.extend_from_slice(state.root().as_bytes());
     body.extend_from_slice(&state.chunks().to_le_bytes());
     body.extend_from_slice(&state.bytes().to_le_bytes());
-    signed_bytes(committee, CHECKPOINT, protocol(committee), &body)
+    signed_bytes(committee, CHECKPOINT, protocol_code(committee), &body)
 }
 
-fn protocol(committee: &Committee) -> u8 {
+fn protocol_code(committee: &Committee) -> u8 {
     match committee.protocol() {
         Protocol::HotStuff2 => 1,
         Protocol::ChainedHotStuff => 2,

@@ -128,7 +128,7 @@ impl StressBuilder {
         self.scenario.submissions.push(ClientSubmission { at_ms, at, body });
     }
 
-    fn steady_load(&mut self, every_ms: usize, until_ms: u64) {
+    fn add_steady_load(&mut self, every_ms: usize, until_ms: u64) {
         let mut sound = self.replicas();
         sound.retain(|replica| self.scenario.is_correct(*replica));
         for at_ms in (0..until_ms).step_by(every_ms) {
@@ -149,7 +149,7 @@ impl StressBuilder {
         self.scenario.heal_ms = 120_000;
         self.scenario.telemetry =
             Some(Arc::new(SimulatedTelemetry::from_seed(1, self.scenario.heal_ms, true)));
-        self.steady_load(700, 40_000);
+        self.add_steady_load(700, 40_000);
         for round in 0..self.random.between(1, 3) {
             let part = vec![self.replicas()[self.random.index(self.scenario.replicas)]];
             let (at_ms, for_ms) =
@@ -165,7 +165,7 @@ impl StressBuilder {
             self.keep_journals_short();
         }
         let every_ms = if is_hoarding { 1_000 } else { 60 + self.random.index(40) };
-        self.steady_load(every_ms, self.scenario.heal_ms);
+        self.add_steady_load(every_ms, self.scenario.heal_ms);
     }
 
     /// Keeps the journals short, because the invariant checks search a journal for every signed message that
@@ -185,7 +185,7 @@ impl StressBuilder {
 
     fn add_large_commands(&mut self) {
         self.keep_journals_short();
-        self.steady_load(2_000, 10_000);
+        self.add_steady_load(2_000, 10_000);
         for _ in 0..4 {
             let (at_ms, at) = (self.random.below(9_000), self.follower());
             let bytes = self.random.between(50_000, 1_000_000);
@@ -237,7 +237,7 @@ impl StressBuilder {
     fn add_journal_rollback(&mut self) {
         let (replica, damage) = (self.follower(), DiskDamage::OlderCopy);
         self.scenario.damaged = vec![(replica, damage)];
-        self.steady_load(300, 10_000);
+        self.add_steady_load(300, 10_000);
         let copied_ms = self.random.between(500, 5_000);
         let damaged_ms = copied_ms + self.random.below(4_000);
         self.scenario.faults.extend([

@@ -235,24 +235,24 @@ impl<'a> ConsensusWorld<'a> {
     fn schedule_events(&mut self) {
         for replica in self.all_replicas.clone() {
             let first_ms = self.scenario.first_start_ms(replica);
-            self.push(first_ms, WorldEvent::Restart(replica));
+            self.schedule_event(first_ms, WorldEvent::Restart(replica));
         }
         for index in 0..self.scenario.submissions.len() {
-            self.push(self.scenario.submissions[index].at_ms, WorldEvent::Submit(index));
+            self.schedule_event(self.scenario.submissions[index].at_ms, WorldEvent::Submit(index));
         }
         for index in 0..self.scenario.errands.len() {
-            self.push(self.scenario.errands[index].at_ms, WorldEvent::Errand(index));
+            self.schedule_event(self.scenario.errands[index].at_ms, WorldEvent::Errand(index));
         }
         for index in 0..self.scenario.faults.len() {
-            self.push(self.scenario.faults[index].0, WorldEvent::Fault(index));
+            self.schedule_event(self.scenario.faults[index].0, WorldEvent::Fault(index));
         }
         if self.scenario.stress == Some(Stress::Overload) {
-            self.push(0, WorldEvent::Overload);
+            self.schedule_event(0, WorldEvent::Overload);
         }
-        self.push(self.scenario.heal_ms, WorldEvent::Heal);
+        self.schedule_event(self.scenario.heal_ms, WorldEvent::Heal);
     }
 
-    fn push(&mut self, at_ms: u64, event: WorldEvent) {
+    fn schedule_event(&mut self, at_ms: u64, event: WorldEvent) {
         self.events_created += 1;
         self.events.insert((at_ms.max(self.now_ms), self.events_created), event);
     }
@@ -274,7 +274,7 @@ impl<'a> ConsensusWorld<'a> {
             seed: self.scenario.seed,
             virtual_ms: self.now_ms,
             commits: self.invariants.heights(),
-            busy_commits: self.invariants.busy_heights(),
+            busy_commits: self.invariants.non_empty_height_count(),
             recovered: self.recovered,
             signed_views: self.signed_views,
             traffic: self.network.traffic(),
@@ -440,7 +440,7 @@ impl<'a> ConsensusWorld<'a> {
                 node.next_wake_ms()
             }
             Some(Participant::Adversary(adversary)) => {
-                let letters = adversary.letters();
+                let letters = adversary.take_outgoing_messages();
                 let due_ms = adversary.next_wake_ms();
                 for letter in letters {
                     self.invariants.record_adversary_message(&letter.words);
@@ -454,7 +454,7 @@ impl<'a> ConsensusWorld<'a> {
             && self.wakes.get(&replica).is_none_or(|known_ms| due_ms < *known_ms)
         {
             self.wakes.insert(replica, due_ms);
-            self.push(due_ms, WorldEvent::Wake(replica));
+            self.schedule_event(due_ms, WorldEvent::Wake(replica));
         }
     }
 
@@ -537,7 +537,7 @@ impl<'a> ConsensusWorld<'a> {
         self.invariants.check_applied_block(replica, committed, root);
         self.databases.store(replica, height);
         self.invariant_waiting_commands_hold_little_memory(replica);
-        self.forget_batches(replica, &committed.block);
+        self.release_committed_batches(replica, &committed.block);
         self.record_recovery(replica);
         self.remove_committed();
     }
@@ -603,7 +603,7 @@ impl<'a> ConsensusWorld<'a> {
         }
     }
 
-    fn post(&mut self, letter: &SimMessage) {
+    fn transmit(&mut self, letter: &SimMessage) {
         if self
             .max_message_bytes
             .is_some_and(|most| borsh::object_length(&letter.words).is_ok_and(|bytes| bytes > most))
@@ -611,7 +611,7 @@ impl<'a> ConsensusWorld<'a> {
             return;
         }
         for delay_ms in self.network.delays_ms(self.now_ms, letter.from, letter.to) {
-            self.push(self.now_ms + delay_ms, WorldEvent::Arrive(Box::new(letter.clone())));
+            self.schedule_event(self.now_ms + delay_ms, WorldEvent::Arrive(Box::new(letter.clone())));
         }
     }
 }

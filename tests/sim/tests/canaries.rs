@@ -107,7 +107,7 @@ fn a_diverged_state_is_detected() {
 }
 
 #[test]
-fn a_fork_caused_by_too_many_twins_is_detected() {
+fn a_fork_caused_by_too_many_duplicated_replicas_is_detected() {
     for (replicas, twins) in [(4, 2), (7, 3)] {
         assert_detected("committed another block at height", replicas, |scenario| {
             set_up_too_many_twins(scenario, twins);

@@ -84,7 +84,8 @@ fn quarantining_an_honest_replica_takes_more_than_f_false_accusers() {
     let violation =
         run(false_accusers_scenario(3)).violation.expect("f + 1 accusers cause a violation").to_string();
     assert!(
-        violation.contains("a correct replica was penalized: response to misbehaviour of r0 started: quarantine"),
+        violation
+            .contains("a correct replica was penalized: response to misbehaviour of r0 started: quarantine"),
         "{violation}"
     );
 }

@@ -144,7 +144,7 @@ fn no_interleaving_of_a_view_change_breaks_pbft() {
 }
 
 #[test]
-fn no_interleaving_of_a_pipeline_with_restarts_breaks_pbft() {
+fn no_interleaving_of_pipelined_heights_with_restarts_breaks_pbft() {
     explore_pbft(1, 1, 2, 1);
 }
 
@@ -166,7 +166,7 @@ fn the_pbft_model_detects_a_lost_journal_and_too_many_byzantine_replicas() {
 }
 
 #[test]
-fn one_twin_with_two_stages_of_partitions_breaks_no_invariant() {
+fn one_duplicated_replica_and_two_successive_partitions_break_no_invariant() {
     for protocol in Protocol::ALL {
         let mut sum = twins::TwinsResult::default();
         for twin in 0..4 {
@@ -181,7 +181,7 @@ fn one_twin_with_two_stages_of_partitions_breaks_no_invariant() {
 
 #[test]
 #[ignore = "a larger bound: `just models`"]
-fn one_twin_with_three_stages_of_partitions_breaks_no_invariant() {
+fn one_duplicated_replica_and_three_successive_partitions_break_no_invariant() {
     for protocol in Protocol::ALL {
         for twin in 0..4 {
             enumerate(protocol, twin, 3);
@@ -190,7 +190,7 @@ fn one_twin_with_three_stages_of_partitions_breaks_no_invariant() {
 }
 
 #[test]
-fn twin_enumeration_finds_a_fork_with_too_many_twins() {
+fn the_partition_search_finds_a_fork_with_too_many_duplicated_replicas() {
     for protocol in [HotStuff2, Protocol::Pbft] {
         let enumerated = twins::enumerate(twins::TwinsBound { protocol, twins: vec![1, 2], stages: 2 });
         let (what, script) = enumerated.violation.expect("two of four twins fork the chain");

@@ -21,6 +21,6 @@ fn every_protocol_passes_every_stress_scenario() {
         }
     }
     for fault in ["narrow links", "journal refused by the database", "partition", "clogged link"] {
-        assert!(report.faults.contains_key(fault), "{}", report.details());
+        assert!(report.faults.contains_key(fault), "{}", report.format_details());
     }
 }

@@ -62,11 +62,11 @@ impl AirflowApi {
         let is_new = kept.is_none();
         let mut token = match kept {
             Some(token) => token,
-            None => self.new_token(&doing, &tokens).await?,
+            None => self.renew_token(&doing, &tokens).await?,
         };
         let mut answer = self.send_request(&doing, method.clone(), path, body, Some(&token)).await?;
         if !is_new && matches!(answer.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
-            token = self.new_token(&doing, &tokens).await?;
+            token = self.renew_token(&doing, &tokens).await?;
             answer = self.send_request(&doing, method, path, body, Some(&token)).await?;
         }
         parse_response(&doing, &answer, &[&token])
@@ -74,7 +74,7 @@ impl AirflowApi {
 
     /// Returns an Airflow access token that is newer than the last one read from the channel `seen`. Logs in
     /// unless another task has already fetched such a token.
-    async fn new_token(
+    async fn renew_token(
         &self,
         doing: &str,
         seen: &watch::Receiver<Option<Secret>>,

@@ -133,7 +133,8 @@ impl AirflowListCache {
             (Some(error), None) => error.clone(),
             (None, None) => {
                 "Airflow does not list it; next: check the name of the pool or DAG, and the Airflow \
-                     user's permissions".to_owned()
+                     user's permissions"
+                    .to_owned()
             }
         };
         Err(ActuatorError::WrongAnswer { doing: format!("read {what}"), problem })
@@ -146,7 +147,7 @@ impl AirflowListCache {
         engine: &EngineLimiter,
         read: &mut ListScan,
     ) -> Result<bool, ActuatorError> {
-        let _turn = engine.acquire_for_routine_read().await;
+        let _turn = engine.acquire_for_periodic_read().await;
         let path = format!("{}&limit={PAGE_SIZE}&offset={}", self.path, read.offset);
         let AirflowListPage { entries, total_entries } =
             api.call("read the list of pools or DAGs", Method::GET, &path, None).await?;

@@ -311,7 +311,7 @@ impl AirflowActuator {
     ///
     /// The extended period overlaps that of the next retry plan. This is harmless, because a retried task is
     /// no longer in the failed state.
-    async fn await_recorded_period(&self, after: UnixMillis, until: UnixMillis) -> TaskFailurePeriod {
+    async fn wait_for_recorded_failures(&self, after: UnixMillis, until: UnixMillis) -> TaskFailurePeriod {
         let until = until.plus(self.recording_delay);
         let left = until.since(clock::wall_clock()).min(self.recording_delay);
         tokio::time::sleep(Duration::from_millis(left.as_millis())).await;
@@ -349,7 +349,7 @@ impl AirflowActuator {
         let failed = self.list_failed_tasks(id, span).await?.into_all_tasks(&doing, most)?;
         let mut runs: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
         for task in &failed {
-            runs.entry(&task.dag_run_id).or_default().push(task.selector());
+            runs.entry(&task.dag_run_id).or_default().push(task.to_task_ids_entry());
         }
         let (mut found, mut planned) = (0, Vec::new());
         for (run, tasks) in runs {
@@ -375,7 +375,7 @@ impl AirflowActuator {
                 continue;
             }
             if let Err(error) =
-                self.send_clear_request(id, run, &clear_request_body(run, &task_selectors(&tasks))).await
+                self.send_clear_request(id, run, &clear_request_body(run, &to_task_ids_entries(&tasks))).await
             {
                 return Err(self.partial_retry_error(id, span, &failed, run, error).await);
             }
@@ -396,7 +396,7 @@ impl AirflowActuator {
         if tasks.iter().all(|task| task.map_index < 0) {
             return Ok(());
         }
-        let mut body = clear_request_body(run, &task_selectors(tasks));
+        let mut body = clear_request_body(run, &to_task_ids_entries(tasks));
         body["dry_run"] = true.into();
         let cleared = self.send_clear_request(id, run, &body).await?.into_all_tasks(doing, most)?;
         match cleared.iter().find(|cleared| !tasks.iter().any(|task| task.is_same_task(cleared))) {
@@ -460,8 +460,8 @@ fn format_time_just_after(moment: UnixMillis) -> String {
     Utc(moment).rfc_3339().replace('Z', "001Z")
 }
 
-fn task_selectors(tasks: &[FailedTask]) -> Vec<Value> {
-    tasks.iter().map(FailedTask::selector).collect()
+fn to_task_ids_entries(tasks: &[FailedTask]) -> Vec<Value> {
+    tasks.iter().map(FailedTask::to_task_ids_entry).collect()
 }
 
 /// Builds the body of a request that clears `tasks` in the DAG run `run`. A task is cleared only if it failed
@@ -490,7 +490,10 @@ impl AirflowTasksResponse {
         } else if found == task_instances.len() as u64 {
             Ok(task_instances)
         } else {
-            let problem = format!("the response reports a total of {found} tasks, but its list contains {}", task_instances.len());
+            let problem = format!(
+                "the response reports a total of {found} tasks, but its list contains {}",
+                task_instances.len()
+            );
             Err(ActuatorError::WrongAnswer { doing: doing(), problem })
         }
     }
@@ -518,7 +521,7 @@ impl FailedTask {
 
     /// Returns the task's entry for `task_ids` in a request. An unmapped task has index -1 and is identified
     /// by its id alone.
-    fn selector(&self) -> Value {
+    fn to_task_ids_entry(&self) -> Value {
         if self.map_index < 0 { json!(self.task_id) } else { json!([self.task_id, self.map_index]) }
     }
 }
@@ -554,7 +557,7 @@ impl Actuator for AirflowActuator {
             }
             (DesiredState::Retried { after, until }, AirflowTarget::FailedTasks(id)) => {
                 let failed =
-                    self.list_failed_tasks(id, self.await_recorded_period(after, until).await).await?;
+                    self.list_failed_tasks(id, self.wait_for_recorded_failures(after, until).await).await?;
                 // This plan does not cover failures before its period, so only two states are possible.
                 Ok(if failed.total_entries == 0 { plan.desired } else { plan.preconditions.state })
             }
@@ -582,15 +585,19 @@ impl Actuator for AirflowActuator {
 
     async fn set(&self, plan: &Certified<Plan>, aim: ApplyGoal, _: PlanAttempt) -> Result<(), ActuatorError> {
         let document = plan.document();
-        match (aim.state_in(document), &self.target) {
+        match (aim.target_state_for(document), &self.target) {
             (DesiredState::Slots { slots }, AirflowTarget::Pool(name)) => self.set_slots(name, slots).await,
             (DesiredState::Paused {}, AirflowTarget::Dag(id)) => self.set_paused(id, true).await,
             (DesiredState::Running {}, AirflowTarget::Dag(id)) => self.set_paused(id, false).await,
             (DesiredState::Retried { after, until }, AirflowTarget::FailedTasks(id)) => {
                 match (aim, &document.limits) {
                     (ApplyGoal::Desired, Limits::Tasks { most, .. }) => {
-                        self.retry_failed_tasks(id, self.await_recorded_period(after, until).await, *most)
-                            .await
+                        self.retry_failed_tasks(
+                            id,
+                            self.wait_for_recorded_failures(after, until).await,
+                            *most,
+                        )
+                        .await
                     }
                     // A retry cannot be rolled back.
                     (ApplyGoal::Rollback | ApplyGoal::Revert, Limits::Tasks { .. }) => Ok(()),

@@ -50,7 +50,7 @@ fn retry_plan(most: u32) -> Plan {
     }
 }
 
-fn secret(directory: &Path, text: &str) -> SecretSource {
+fn write_secret_file(directory: &Path, text: &str) -> SecretSource {
     let path = directory.join("secret");
     std::fs::write(&path, text).expect("the directory is writable");
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).expect("the test owns the path");
@@ -67,11 +67,11 @@ fn settings(url: &str, target: AirflowTarget, password: SecretSource) -> Airflow
     }
 }
 
-fn pool(name: &str) -> AirflowTarget {
+fn pool_target(name: &str) -> AirflowTarget {
     AirflowTarget::Pool(name.to_owned())
 }
 
-fn dag(id: &str) -> AirflowTarget {
+fn dag_target(id: &str) -> AirflowTarget {
     AirflowTarget::Dag(id.to_owned())
 }
 
@@ -79,7 +79,7 @@ fn dag(id: &str) -> AirflowTarget {
 async fn start_actuator(target: AirflowTarget) -> (AirflowActuator, RecordedAirflow, TempDir) {
     let (server, directory) =
         (RecordedAirflow::start().await, tempfile::tempdir().expect("a temporary directory"));
-    let password = secret(directory.path(), PASSWORD);
+    let password = write_secret_file(directory.path(), PASSWORD);
     let airflow = AirflowActuator::new(settings(&server.url, target, password), HttpClient::new());
     // The mock server records failures immediately.
     let airflow =
@@ -87,19 +87,19 @@ async fn start_actuator(target: AirflowTarget) -> (AirflowActuator, RecordedAirf
     (airflow, server, directory)
 }
 
-fn slots(slots: u32) -> DesiredState {
+fn slots_state(slots: u32) -> DesiredState {
     DesiredState::Slots { slots }
 }
 
 #[tokio::test]
-async fn pool_slots_are_set_with_the_recorded_calls() {
-    let (airflow, server, _directory) = start_actuator(pool("extract_pool")).await;
-    assert_eq!(airflow.read(&slots_plan()).await.expect("the read succeeds"), slots(3));
+async fn pool_slots_are_set_with_the_requests_recorded_from_a_real_airflow() {
+    let (airflow, server, _directory) = start_actuator(pool_target("extract_pool")).await;
+    assert_eq!(airflow.read(&slots_plan()).await.expect("the read succeeds"), slots_state(3));
     airflow
         .set(&certified_plan(&slots_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
         .expect("the change succeeds");
-    assert_eq!(airflow.read(&slots_plan()).await.expect("the read succeeds"), slots(6));
+    assert_eq!(airflow.read(&slots_plan()).await.expect("the read succeeds"), slots_state(6));
     assert_eq!(
         server.take_requests(),
         [
@@ -118,8 +118,8 @@ async fn pool_slots_are_set_with_the_recorded_calls() {
 }
 
 #[tokio::test]
-async fn a_pool_keeps_its_own_include_deferred() {
-    let (airflow, server, _directory) = start_actuator(pool("extract_pool")).await;
+async fn setting_slots_preserves_the_pools_include_deferred_setting() {
+    let (airflow, server, _directory) = start_actuator(pool_target("extract_pool")).await;
     server.engine().include_deferred = true;
     airflow
         .set(&certified_plan(&slots_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
@@ -133,18 +133,18 @@ async fn a_pool_keeps_its_own_include_deferred() {
 
 #[tokio::test]
 async fn the_default_pool_is_patched_with_slots_only() {
-    let (airflow, server, _directory) = start_actuator(pool("default_pool")).await;
+    let (airflow, server, _directory) = start_actuator(pool_target("default_pool")).await;
     airflow
         .set(&certified_plan(&slots_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
         .expect("the change succeeds");
     assert_eq!(server.take_requests(), [r#"PATCH /api/v2/pools/default_pool?update_mask=slots {"slots":6}"#]);
-    assert_eq!(airflow.read(&slots_plan()).await.expect("the read succeeds"), slots(6));
+    assert_eq!(airflow.read(&slots_plan()).await.expect("the read succeeds"), slots_state(6));
 }
 
 #[tokio::test]
 async fn a_dag_is_paused_and_unpaused() {
-    let (airflow, server, _directory) = start_actuator(dag("flaky_ingest")).await;
+    let (airflow, server, _directory) = start_actuator(dag_target("flaky_ingest")).await;
     assert_eq!(airflow.read(&pause_plan()).await.expect("the read succeeds"), DesiredState::Running {});
     airflow
         .set(&certified_plan(&pause_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
@@ -168,7 +168,7 @@ async fn a_dag_is_paused_and_unpaused() {
 }
 
 /// Extracts the requests that clear tasks, each as (is dry run, run id, task ids).
-fn clear_requests(asked: &[String]) -> Vec<(bool, String, String)> {
+fn extract_clear_requests(asked: &[String]) -> Vec<(bool, String, String)> {
     let clearing = |asked: &String| {
         let body = asked.strip_prefix("POST /api/v2/dags/flaky_ingest/clearTaskInstances ")?;
         let body: serde_json::Value = serde_json::from_str(body).expect("it is JSON");
@@ -199,7 +199,7 @@ async fn failed_tasks_are_cleared_per_run_after_a_dry_run_and_rollback_does_noth
     );
     let row = |is_dry, run: &str, tasks: &str| (is_dry, run.to_owned(), tasks.to_owned());
     assert_eq!(
-        clear_requests(&asked),
+        extract_clear_requests(&asked),
         [
             row(true, "manual__one", "[fetch]"),
             row(true, "manual__two", "[fetch]"),
@@ -249,11 +249,14 @@ async fn failures_in_the_same_run_before_the_plan_period_are_not_cleared() {
     assert_eq!(server.engine().failed, Vec::<&str>::new());
     assert_eq!(server.engine().older, ["manual__one"]);
     let row = |is_dry, tasks: &str| (is_dry, "manual__one".to_owned(), tasks.to_owned());
-    assert_eq!(clear_requests(&server.take_requests()), [row(true, "[fetch]"), row(false, "[fetch,store]")]);
+    assert_eq!(
+        extract_clear_requests(&server.take_requests()),
+        [row(true, "[fetch]"), row(false, "[fetch,store]")]
+    );
 }
 
 #[tokio::test]
-async fn only_mapped_indexes_that_failed_in_the_period_are_retried() {
+async fn only_mapped_task_instances_that_failed_in_the_plans_period_are_retried() {
     for clears_other_indexes in [false, true] {
         let (airflow, server, _directory) =
             start_actuator(AirflowTarget::FailedTasks("flaky_ingest".to_owned())).await;
@@ -262,7 +265,7 @@ async fn only_mapped_indexes_that_failed_in_the_period_are_retried() {
         server.engine().clears_other_indexes = clears_other_indexes;
         let done =
             airflow.set(&certified_plan(&retry_plan(20)), ApplyGoal::Desired, PlanAttempt::FIRST).await;
-        let asked = clear_requests(&server.take_requests());
+        let asked = extract_clear_requests(&server.take_requests());
         let named = r"[[fetch,3],store]".to_owned();
         assert_eq!(
             asked[1],
@@ -291,7 +294,7 @@ async fn an_untested_version_is_rejected_for_retries_and_accepted_for_other_targ
         ("3.4.0", tasks(), true),
         ("3.40.0", tasks(), false),
         ("4.0.0", tasks(), false),
-        ("4.0.0", pool("extract_pool"), true),
+        ("4.0.0", pool_target("extract_pool"), true),
     ] {
         let (airflow, server, _directory) = start_actuator(target).await;
         server.engine().version = version;
@@ -301,7 +304,7 @@ async fn an_untested_version_is_rejected_for_retries_and_accepted_for_other_targ
 }
 
 #[tokio::test]
-async fn nothing_is_cleared_above_the_task_limit_or_outside_the_period() {
+async fn no_task_is_retried_if_too_many_failed_or_none_failed_in_the_plans_period() {
     let (airflow, server, _directory) =
         start_actuator(AirflowTarget::FailedTasks("flaky_ingest".to_owned())).await;
     // Two tasks in two runs have failed. With their downstream tasks there are four.
@@ -314,7 +317,10 @@ async fn nothing_is_cleared_above_the_task_limit_or_outside_the_period() {
         let error =
             airflow.set(&plan, ApplyGoal::Desired, PlanAttempt::FIRST).await.expect_err(reported).to_string();
         assert!(error.contains(&format!("{reported}; next:")), "{error}");
-        assert!(clear_requests(&server.take_requests()).iter().all(|(is_dry, ..)| *is_dry), "most {most}");
+        assert!(
+            extract_clear_requests(&server.take_requests()).iter().all(|(is_dry, ..)| *is_dry),
+            "most {most}"
+        );
     }
     assert_eq!(server.engine().failed.len(), 2);
     let (after, until) = (UnixMillis::new(1), UnixMillis::new(1_000_000_000_000));
@@ -364,11 +370,15 @@ async fn a_partial_retry_reports_how_many_tasks_were_retried() {
 #[tokio::test]
 async fn a_rejected_token_is_renewed_once() {
     for refusal in ["token_expired", "token_invalid"] {
-        let (airflow, server, _directory) = start_actuator(pool("extract_pool")).await;
+        let (airflow, server, _directory) = start_actuator(pool_target("extract_pool")).await;
         airflow.read(&slots_plan()).await.expect("the read succeeds");
         server.engine().token = "token-2".to_owned();
         server.engine().other_token = refusal;
-        assert_eq!(airflow.read(&slots_plan()).await.expect("the read succeeds"), slots(3), "{refusal}");
+        assert_eq!(
+            airflow.read(&slots_plan()).await.expect("the read succeeds"),
+            slots_state(3),
+            "{refusal}"
+        );
         assert_eq!(server.engine().logins, 2);
         airflow.read(&slots_plan()).await.expect("the read succeeds");
         assert_eq!(server.engine().logins, 2, "the new token is kept");
@@ -379,10 +389,10 @@ async fn a_rejected_token_is_renewed_once() {
 async fn a_token_from_a_file_is_read_again_when_it_is_refused() {
     let (server, directory) =
         (RecordedAirflow::start().await, tempfile::tempdir().expect("a temporary directory"));
-    let token = secret(directory.path(), "token-1");
+    let token = write_secret_file(directory.path(), "token-1");
     let settings = AirflowSettings {
         login: AirflowLogin::Token(token.clone()),
-        ..settings(&server.url, pool("extract_pool"), token)
+        ..settings(&server.url, pool_target("extract_pool"), token)
     };
     let airflow = AirflowActuator::new(settings, HttpClient::new()).expect("the settings are right");
     airflow.read(&slots_plan()).await.expect("the token is right");
@@ -393,8 +403,8 @@ async fn a_token_from_a_file_is_read_again_when_it_is_refused() {
         }
         other => panic!("{other:?}"),
     }
-    secret(directory.path(), "token-2");
-    assert_eq!(airflow.read(&slots_plan()).await.expect("the token is new"), slots(3));
+    write_secret_file(directory.path(), "token-2");
+    assert_eq!(airflow.read(&slots_plan()).await.expect("the token is new"), slots_state(3));
     assert_eq!(server.engine().logins, 0);
 }
 
@@ -402,16 +412,16 @@ async fn a_token_from_a_file_is_read_again_when_it_is_refused() {
 async fn airflow_errors_suggest_a_next_step_and_change_nothing() {
     let (server, directory) =
         (RecordedAirflow::start().await, tempfile::tempdir().expect("a temporary directory"));
-    let right = secret(directory.path(), PASSWORD);
+    let right = write_secret_file(directory.path(), PASSWORD);
     let actuator = |target, password: &SecretSource| {
         AirflowActuator::new(settings(&server.url, target, password.clone()), HttpClient::new())
             .expect("the settings are valid")
     };
     let rows = [
-        (pool("none"), slots_plan(), "read Airflow pool none", "The Pool with name: `"),
-        (dag("none"), pause_plan(), "read Airflow DAG none", "The Dag with ID: `none` was not found"),
-        (pool("extract_pool"), pause_plan(), "a pause/resume switch", "Airflow pool extract_pool"),
-        (dag("flaky_ingest"), slots_plan(), "a pool's slots", "Airflow DAG flaky_ingest"),
+        (pool_target("none"), slots_plan(), "read Airflow pool none", "The Pool with name: `"),
+        (dag_target("none"), pause_plan(), "read Airflow DAG none", "The Dag with ID: `none` was not found"),
+        (pool_target("extract_pool"), pause_plan(), "a pause/resume switch", "Airflow pool extract_pool"),
+        (dag_target("flaky_ingest"), slots_plan(), "a pool's slots", "Airflow DAG flaky_ingest"),
     ];
     for (target, plan, doing, output) in rows {
         let airflow = actuator(target, &right);
@@ -423,16 +433,17 @@ async fn airflow_errors_suggest_a_next_step_and_change_nothing() {
             .expect_err("it is refused");
     }
     server.engine().slots.insert("extract_pool", -1);
-    let unlimited = actuator(pool("extract_pool"), &right).read(&slots_plan()).await;
+    let unlimited = actuator(pool_target("extract_pool"), &right).read(&slots_plan()).await;
     let error = unlimited.expect_err("-1 is not a number of slots").to_string();
     assert!(error.contains("-1 slots, which means no limit; next:"), "{error}");
-    actuator(pool("extract_pool"), &right)
+    actuator(pool_target("extract_pool"), &right)
         .set(&certified_plan(&slots_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
         .expect_err("an unlimited pool is not given a limit");
 
-    let wrong = secret(directory.path(), "wrong");
-    let error = actuator(pool("extract_pool"), &wrong).check().await.expect_err("the password is wrong");
+    let wrong = write_secret_file(directory.path(), "wrong");
+    let error =
+        actuator(pool_target("extract_pool"), &wrong).check().await.expect_err("the password is wrong");
     let error = error.to_string();
     assert!(error.contains("log in as admin") && error.contains("Invalid credentials"), "{error}");
     assert!(error.contains("next: check the user, the password"), "{error}");
@@ -442,7 +453,7 @@ async fn airflow_errors_suggest_a_next_step_and_change_nothing() {
 
 #[tokio::test]
 async fn an_unreachable_or_non_airflow_server_is_reported() {
-    let (airflow, server, _directory) = start_actuator(pool("extract_pool")).await;
+    let (airflow, server, _directory) = start_actuator(pool_target("extract_pool")).await;
     server.engine().broken = Some(StatusCode::BAD_GATEWAY);
     let error = airflow.read(&slots_plan()).await.expect_err("Airflow is down").to_string();
     assert!(error.contains("502 Bad Gateway: upstream is away; next: wait"), "{error}");
@@ -457,7 +468,8 @@ async fn an_unreachable_or_non_airflow_server_is_reported() {
     let closed = format!("http://{}", listener.local_addr().expect("it is bound"));
     drop(listener);
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let settings = settings(&closed, pool("extract_pool"), secret(directory.path(), PASSWORD));
+    let settings =
+        settings(&closed, pool_target("extract_pool"), write_secret_file(directory.path(), PASSWORD));
     let airflow = AirflowActuator::new(settings, HttpClient::new()).expect("the settings are right");
     match airflow.check().await {
         Err(ActuatorError::NoAnswer { doing, .. }) => assert!(doing.contains(&closed), "{doing}"),
@@ -468,33 +480,33 @@ async fn an_unreachable_or_non_airflow_server_is_reported() {
 #[test]
 fn invalid_settings_are_rejected_at_startup() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let password = secret(directory.path(), PASSWORD);
+    let password = write_secret_file(directory.path(), PASSWORD);
     let new = |url: &str, target, password: &SecretSource| {
         AirflowActuator::new(settings(url, target, password.clone()), HttpClient::new())
     };
     for url in ["", "localhost:8080", "ftp://localhost", "http://"] {
-        let refused = new(url, pool("extract_pool"), &password);
+        let refused = new(url, pool_target("extract_pool"), &password);
         assert!(matches!(refused, Err(AirflowSettingsError::Address(_))), "{url}: {refused:?}");
     }
-    let refused = new("http://airflow.example:8080", pool("extract_pool"), &password);
+    let refused = new("http://airflow.example:8080", pool_target("extract_pool"), &password);
     assert!(matches!(refused, Err(AirflowSettingsError::InClear(_))), "{refused:?}");
-    let trusted = settings("http://airflow.example:8080", pool("extract_pool"), password.clone());
+    let trusted = settings("http://airflow.example:8080", pool_target("extract_pool"), password.clone());
     let trusted = AirflowSettings { in_clear: true, ..trusted };
     assert!(AirflowActuator::new(trusted, HttpClient::new()).is_ok());
-    assert!(new("https://airflow.example", pool("extract_pool"), &password).is_ok());
+    assert!(new("https://airflow.example", pool_target("extract_pool"), &password).is_ok());
     // A tilde in the path would pause every DAG.
     for name in ["", "~", &"x".repeat(257)] {
-        let refused = new("http://localhost:8080/", dag(name), &password);
+        let refused = new("http://localhost:8080/", dag_target(name), &password);
         assert!(matches!(refused, Err(AirflowSettingsError::Name(_))), "{name}: {refused:?}");
     }
     let missing = SecretSource::File(directory.path().join("missing"));
-    let refused = new("http://localhost:8080", pool("extract_pool"), &missing);
+    let refused = new("http://localhost:8080", pool_target("extract_pool"), &missing);
     assert!(matches!(refused, Err(AirflowSettingsError::Secret(_))), "{refused:?}");
-    assert!(new("http://localhost:8080/team/", pool("extract_pool"), &password).is_ok());
+    assert!(new("http://localhost:8080/team/", pool_target("extract_pool"), &password).is_ok());
 }
 
 #[tokio::test]
-async fn many_dags_are_observed_with_one_request_per_hundred() {
+async fn dag_states_are_read_with_one_request_per_hundred_dags() {
     use axum::{Json, Router, extract::Query, routing::get};
     use std::{
         collections::BTreeMap,
@@ -520,12 +532,14 @@ async fn many_dags_are_observed_with_one_request_per_hundred() {
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     tokio::spawn(axum::serve(listener, Router::new().route("/api/v2/dags", get(list))).into_future());
     let directory = TempDir::new().expect("a temporary directory");
-    let token = secret(directory.path(), "token");
-    let settings =
-        AirflowSettings { login: AirflowLogin::Token(token.clone()), ..settings(&url, dag("d0"), token) };
+    let token = write_secret_file(directory.path(), "token");
+    let settings = AirflowSettings {
+        login: AirflowLogin::Token(token.clone()),
+        ..settings(&url, dag_target("d0"), token)
+    };
     let first = AirflowActuator::new(settings, HttpClient::new()).expect("the settings are right");
     let all: Vec<_> =
-        (0..251).map(|nth| first.for_target(dag(&format!("d{nth}"))).expect("a valid name")).collect();
+        (0..251).map(|nth| first.for_target(dag_target(&format!("d{nth}"))).expect("a valid name")).collect();
     let engine = crate::EngineLimiter::new("airflow", NonZeroU16::MIN).with_reads_per_second(NonZeroU16::MAX);
     let mut unusual = Vec::new();
     for (nth, airflow) in all.iter().enumerate() {

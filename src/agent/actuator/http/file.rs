@@ -28,7 +28,7 @@ use quorate_runtime::{
 /// The placeholders that every request may use.
 const COMMON_PLACEHOLDERS: [Placeholder; 3] = [Placeholder::Target, Placeholder::Seq, Placeholder::Plan];
 /// The placeholders that a notification request may use.
-const NOTICE_PLACEHOLDERS: [Placeholder; 7] = [
+const NOTIFICATION_PLACEHOLDERS: [Placeholder; 7] = [
     Placeholder::Target,
     Placeholder::Seq,
     Placeholder::Plan,
@@ -105,7 +105,7 @@ impl RequestTemplate {
     }
 
     /// Returns whether this HTTP status means that an earlier request already applied the requested change.
-    pub(super) fn was_done_before(&self, status: StatusCode) -> bool {
+    pub(super) fn means_already_applied(&self, status: StatusCode) -> bool {
         self.done.contains(&status)
     }
 }
@@ -113,7 +113,7 @@ impl RequestTemplate {
 impl HttpFile {
     /// Returns the names used in the file's `{target.NAME}` placeholders.
     pub fn labels(&self) -> impl Iterator<Item = &str> {
-        self.templates().flat_map(TextTemplate::labels)
+        self.templates().flat_map(TextTemplate::target_placeholder_names)
     }
 
     /// Returns whether several targets can share this request file even if it has no `{target.NAME}`
@@ -275,7 +275,7 @@ impl HttpFileText {
                     checking,
                     "a file with [tell] must not have [set], [pause] or [resume]",
                 )?;
-                let known = AllowedPlaceholders { placeholders: &NOTICE_PLACEHOLDERS, secrets: &names };
+                let known = AllowedPlaceholders { placeholders: &NOTIFICATION_PLACEHOLDERS, secrets: &names };
                 let checked = checking.parse_request(tell.get_ref(), known)?;
                 checking.require_placeholder(&tell, &checked, &[Placeholder::Policy], "{policy}")?;
                 HttpTargetSpec::Notice { tell: checked }
@@ -439,9 +439,13 @@ impl HttpFileValidator<'_> {
         if in_headers || in_body || request.url.uses_any(words) {
             Ok(())
         } else {
-            Err(self
-                .error(text.span(), format!("this request does not use {names}, so it cannot set the state: add the placeholder to \
-                     the URL, a header or the body")))
+            Err(self.error(
+                text.span(),
+                format!(
+                    "this request does not use {names}, so it cannot set the state: add the placeholder to \
+                     the URL, a header or the body"
+                ),
+            ))
         }
     }
 
@@ -496,7 +500,10 @@ impl HttpFileValidator<'_> {
         if let Some(twice) =
             text.done.iter().find(|code| text.expect.iter().any(|other| other.get_ref() == code.get_ref()))
         {
-            let message = format!("HTTP status {} appears in both `expect` and `done`; remove it from one of them", twice.get_ref());
+            let message = format!(
+                "HTTP status {} appears in both `expect` and `done`; remove it from one of them",
+                twice.get_ref()
+            );
             return Err(self.error(twice.span(), message));
         }
         let method = match text.method {

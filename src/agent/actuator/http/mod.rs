@@ -104,7 +104,7 @@ impl HttpActuator {
         let bounds = ResponseLimits { timeout: self.file.timeout, body_bytes: self.file.answer_bytes };
         let answer =
             self.client.send(request.method.clone(), &url, headers, body, bounds).await.map_err(no_answer)?;
-        if request.was_done_before(answer.status) {
+        if request.means_already_applied(answer.status) {
             tracing::info!(
                 target: LOG_TARGET,
                 url = shown, status = %answer.status, "the engine reports that this change was already applied"
@@ -217,7 +217,7 @@ impl Actuator for HttpActuator {
             ApplyGoal::Rollback | ApplyGoal::Revert => "rollback",
         };
         words.insert(Placeholder::Key, format!("{}-{attempt}-{way}", plan.digest()));
-        let request = match (aim.state_in(document), &self.file.target) {
+        let request = match (aim.target_state_for(document), &self.file.target) {
             (
                 DesiredState::Slots { slots: number },
                 HttpTargetSpec::Value { word: word @ Placeholder::Slots, set, .. },

@@ -155,15 +155,19 @@ impl TextTemplate {
             match piece {
                 TemplateSegment::Text(plain) => text.push_str(plain),
                 TemplateSegment::Word(word) => {
-                    push_value(&mut text, values.placeholders.get(word).map_or("", String::as_str), form);
+                    push_escaped_value(
+                        &mut text,
+                        values.placeholders.get(word).map_or("", String::as_str),
+                        form,
+                    );
                 }
                 // Labels have no values yet while the file is being validated.
                 TemplateSegment::Label(name) => {
-                    push_value(&mut text, values.labels.get(name).map_or("x", String::as_str), form);
+                    push_escaped_value(&mut text, values.labels.get(name).map_or("x", String::as_str), form);
                 }
                 TemplateSegment::Secret(name) => {
                     let form = if form == ValueEscaping::Url { ValueEscaping::Plain } else { form };
-                    push_value(&mut text, values.secrets.get(name).map_or("", Secret::expose), form);
+                    push_escaped_value(&mut text, values.secrets.get(name).map_or("", Secret::expose), form);
                 }
             }
         }
@@ -182,7 +186,7 @@ impl TextTemplate {
         self.render(&PlaceholderValues { secrets, ..values.clone() }, ValueEscaping::Url)
     }
 
-    pub(super) fn labels(&self) -> impl Iterator<Item = &str> {
+    pub(super) fn target_placeholder_names(&self) -> impl Iterator<Item = &str> {
         self.0.iter().filter_map(|piece| {
             if let TemplateSegment::Label(name) = piece { Some(name.as_str()) } else { None }
         })
@@ -211,7 +215,7 @@ impl AllowedPlaceholders<'_> {
         let message = if Placeholder::ALL.iter().any(|(_, other)| *other == name) {
             format!(
                 "{placeholder} has no value in this request; available placeholders: {}",
-                self.format_list()
+                self.format_placeholder_list()
             )
         } else {
             let secrets: Vec<String> =
@@ -222,14 +226,14 @@ impl AllowedPlaceholders<'_> {
                 Some(near) => format!("unknown placeholder {placeholder}; did you mean {{{near}}}?"),
                 None => format!(
                     "unknown placeholder {placeholder}; available placeholders: {}",
-                    self.format_list()
+                    self.format_placeholder_list()
                 ),
             }
         };
         Err(BadPlaceholder { placeholder, message })
     }
 
-    fn format_list(&self) -> String {
+    fn format_placeholder_list(&self) -> String {
         let words = self.placeholders.iter().map(|word| format!("{{{}}}", word.name()));
         let secrets = self.secrets.iter().map(|secret| format!("{{{SECRET_PREFIX}{secret}}}"));
         words.chain(secrets).collect::<Vec<_>>().join(", ")
@@ -241,7 +245,7 @@ fn is_placeholder_name(text: &str) -> bool {
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
-fn push_value(text: &mut String, value: &str, form: ValueEscaping) {
+fn push_escaped_value(text: &mut String, value: &str, form: ValueEscaping) {
     match form {
         ValueEscaping::Plain => text.push_str(value),
         ValueEscaping::Url | ValueEscaping::Encoded => text.push_str(&percent_encoded(value)),
@@ -264,12 +268,12 @@ pub fn percent_encoded(value: &str) -> String {
 mod tests {
     use super::{AllowedPlaceholders, Placeholder, PlaceholderValues, Secret, TextTemplate, ValueEscaping};
 
-    const ALLOWED: AllowedPlaceholders<'_> = AllowedPlaceholders {
+    const ALLOWED_PLACEHOLDERS: AllowedPlaceholders<'_> = AllowedPlaceholders {
         placeholders: &[Placeholder::Slots, Placeholder::Target, Placeholder::Seq],
         secrets: &["token"],
     };
 
-    fn values() -> PlaceholderValues {
+    fn example_placeholder_values() -> PlaceholderValues {
         PlaceholderValues {
             placeholders: [
                 (Placeholder::Slots, "6"),
@@ -313,18 +317,18 @@ mod tests {
             ("é{slots}é", ValueEscaping::Plain, "é6é"),
         ];
         for (text, form, expected) in rows {
-            let template =
-                TextTemplate::parse(text, ALLOWED).unwrap_or_else(|error| panic!("{text}: {error:?}"));
-            assert_eq!(template.render(&values(), form), expected, "{text}");
+            let template = TextTemplate::parse(text, ALLOWED_PLACEHOLDERS)
+                .unwrap_or_else(|error| panic!("{text}: {error:?}"));
+            assert_eq!(template.render(&example_placeholder_values(), form), expected, "{text}");
         }
     }
 
     #[test]
     fn a_value_cannot_break_out_of_its_json_string() {
-        let mut values = values();
+        let mut values = example_placeholder_values();
         for hostile in ["\"", "\\", "a\"b\\", "\"}{\"", "\u{1}\n", "\"\""] {
             values.placeholders.insert(Placeholder::Target, hostile.to_owned());
-            let template = TextTemplate::parse(r#"["{target}"]"#, ALLOWED).expect("it is known");
+            let template = TextTemplate::parse(r#"["{target}"]"#, ALLOWED_PLACEHOLDERS).expect("it is known");
             let rendered = template.render(&values, ValueEscaping::Json);
             assert_eq!(
                 serde_json::from_str::<Vec<String>>(&rendered).expect("it is JSON"),
@@ -348,7 +352,7 @@ mod tests {
             ("{key}", "{key}", "has no value in this request; available placeholders: {slots}"),
         ];
         for (text, placeholder, message) in rows {
-            let error = TextTemplate::parse(text, ALLOWED).expect_err(text);
+            let error = TextTemplate::parse(text, ALLOWED_PLACEHOLDERS).expect_err(text);
             assert_eq!(error.placeholder, placeholder);
             assert!(error.message.contains(message), "{}", error.message);
         }

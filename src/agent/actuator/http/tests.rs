@@ -99,7 +99,7 @@ fn pause_plan() -> Plan {
     }
 }
 
-fn slots(slots: u32) -> DesiredState {
+fn slots_state(slots: u32) -> DesiredState {
     DesiredState::Slots { slots }
 }
 
@@ -121,7 +121,7 @@ fn http_actuator(text: &str, server: &str, directory: &Path) -> HttpActuator {
 }
 
 #[test]
-fn the_examples_for_other_engines_are_correct() {
+fn the_example_request_files_for_other_engines_are_correct() {
     for (name, text) in [
         ("prefect-work-pool.toml", include_str!("../../../../examples/engines/prefect-work-pool.toml")),
         ("dagster-pool.toml", include_str!("../../../../examples/engines/dagster-pool.toml")),
@@ -131,18 +131,18 @@ fn the_examples_for_other_engines_are_correct() {
 }
 
 #[tokio::test]
-async fn a_pool_is_read_and_set_by_the_files_requests() {
+async fn a_pool_is_read_and_set_with_the_requests_defined_in_a_file() {
     let (server, directory) = (RecordedAirflow::start().await, dir_with_token());
     let http = http_actuator(POOL_FILE, &server.url, directory.path());
-    assert_eq!(http.read(&plan()).await.expect("the read succeeds"), slots(3));
+    assert_eq!(http.read(&plan()).await.expect("the read succeeds"), slots_state(3));
     http.set(&certified_plan(&plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
         .expect("the change succeeds");
-    assert_eq!(http.read(&plan()).await.expect("the read succeeds"), slots(6));
+    assert_eq!(http.read(&plan()).await.expect("the read succeeds"), slots_state(6));
     http.set(&certified_plan(&plan()), ApplyGoal::Rollback, PlanAttempt::FIRST)
         .await
         .expect("the change succeeds");
-    assert_eq!(http.read(&plan()).await.expect("the read succeeds"), slots(3));
+    assert_eq!(http.read(&plan()).await.expect("the read succeeds"), slots_state(3));
 }
 
 #[tokio::test]
@@ -159,14 +159,14 @@ async fn a_reused_idempotency_key_counts_as_done_and_rollbacks_and_new_attempts_
     http.set(&certified_plan(&plan()), ApplyGoal::Rollback, PlanAttempt::FIRST)
         .await
         .expect("the change succeeds");
-    assert_eq!(http.read(&plan()).await.expect("the read succeeds"), slots(3));
+    assert_eq!(http.read(&plan()).await.expect("the read succeeds"), slots_state(3));
     let digest = certified_plan(&plan()).digest();
     http.set(&certified_plan(&plan()), ApplyGoal::Desired, PlanAttempt::FIRST.next())
         .await
         .expect("the change succeeds");
     assert_eq!(
         http.read(&plan()).await.expect("the read succeeds"),
-        slots(6),
+        slots_state(6),
         "the change is applied a second time"
     );
     let keys = ["1-desired", "1-rollback", "2-desired"].map(|change| format!("{digest}-{change}"));
@@ -235,7 +235,7 @@ fn plan_changing_state(limits: Limits, from: DesiredState, to: DesiredState) -> 
 }
 
 #[tokio::test]
-async fn a_number_and_a_choice_are_read_and_set() {
+async fn numeric_and_named_choice_states_are_read_and_set() {
     let name = |name| ShortName::new(name).expect("the value is valid");
     let (number, chosen) =
         (|value| DesiredState::Number { value }, |choice| DesiredState::Chosen { choice: name(choice) });
@@ -311,8 +311,8 @@ async fn a_notification_includes_the_policy_series_and_start_time() {
     assert_eq!(*reported.lock().expect("the lock is not poisoned"), expected);
     for (wrong, message) in [
         (text.replace("{policy}", "it"), "does not use {policy}"),
-        (text.replace("[tell]", "[set]"), "or [tell] alone"),
-        (format!("{text}[state]\nslots = \"/slots\"\n"), "or [tell] alone"),
+        (text.replace("[tell]", "[set]"), "it needs only [tell]"),
+        (format!("{text}[state]\nslots = \"/slots\"\n"), "it needs only [tell]"),
         (format!("{text}{}", text.replace("[tell]", "[set]")), "a file with [tell] must not have [set]"),
     ] {
         let wrong = wrong.replace("SERVER", "http://h");
@@ -330,7 +330,7 @@ async fn a_rejected_token_is_not_leaked_and_its_file_is_read_again() {
     assert!(error.contains("401") && error.contains("Token Expired") && error.contains("next:"), "{error}");
     assert!(!error.contains("token-1"), "{error}");
     write_token(directory.path(), "token-2");
-    assert_eq!(http.read(&plan()).await.expect("the token is new"), slots(3));
+    assert_eq!(http.read(&plan()).await.expect("the token is new"), slots_state(3));
     std::fs::remove_file(directory.path().join("token")).expect("it is there");
     let error = http.read(&plan()).await.expect_err("there is no token").to_string();
     assert!(error.contains("cannot read the secret in"), "{error}");
@@ -397,7 +397,7 @@ async fn a_secret_can_be_part_or_all_of_a_webhook_url_and_is_never_shown() {
 }
 
 #[tokio::test]
-async fn a_response_that_does_not_match_the_file_is_reported() {
+async fn a_response_that_does_not_match_the_request_file_is_reported() {
     let routes = Router::new().route(
         "/{answer}",
         get(|path: axum::extract::Path<String>| async move {
@@ -420,7 +420,10 @@ async fn a_response_that_does_not_match_the_file_is_reported() {
         ("never", "did not answer within 50 ms"),
         ("echo", "403 Forbidden: (secret) may not do this at all; next:"),
         ("page", "the response is not JSON"),
-        (r#""token-1""#, r#"compare the JSON pointer in [state] with the response, which is {"pool": "(secret)"}"#),
+        (
+            r#""token-1""#,
+            r#"compare the JSON pointer in [state] with the response, which is {"pool": "(secret)"}"#,
+        ),
         (r#"{"slots":"token-1"}"#, r#""(secret)" at "/pool/slots" is not a number of slots"#),
         ("7", r#"has no value at "/pool/slots""#),
         (r#"{"slots":-1}"#, r#"-1 at "/pool/slots" is not a number of slots"#),

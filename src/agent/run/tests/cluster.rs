@@ -4,7 +4,7 @@
 use super::*;
 use quorate_knowledge::log::command::SharedBody;
 
-pub(super) fn slots(slots: u32) -> DesiredState {
+pub(super) fn slots_state(slots: u32) -> DesiredState {
     DesiredState::Slots { slots }
 }
 
@@ -20,7 +20,7 @@ pub(super) fn fresh_plan() -> Plan {
 }
 
 pub(super) fn fresh_head(number: u64, mode: Mode, plan: &Plan) -> Head {
-    Head { time: wall_clock(), ..head_of(number, mode, plan) }
+    Head { time: wall_clock(), ..head_listing_plan(number, mode, plan) }
 }
 
 /// A mock target. A function determines its resulting state each time it is set.
@@ -62,7 +62,7 @@ impl Actuator for ScriptedTarget {
         attempt: PlanAttempt,
     ) -> Result<(), ActuatorError> {
         self.changes.lock().expect("the lock is not poisoned").push((aim, attempt));
-        let landed = (self.resulting_state)(aim.state_in(plan.document()), aim);
+        let landed = (self.resulting_state)(aim.target_state_for(plan.document()), aim);
         let landed = landed.ok_or_else(self.error)?;
         *self.state.lock().expect("the lock is not poisoned") = landed;
         Ok(())
@@ -70,7 +70,7 @@ impl Actuator for ScriptedTarget {
 }
 
 /// Four mock replicas that serve the same heads and plans.
-pub(super) struct FeedCluster {
+pub(super) struct MockReplicaCluster {
     pub(super) feed: Option<watch::Sender<Arc<Feed>>>,
     pub(super) receipts: mpsc::Receiver<ControlCommand>,
     pub(super) addresses: Vec<String>,
@@ -84,12 +84,12 @@ pub(super) async fn serve(routes: Router) -> (String, JoinHandle<()>) {
     (format!("http://{address}"), server)
 }
 
-impl FeedCluster {
+impl MockReplicaCluster {
     pub(super) async fn start() -> Self {
         let (feed, seen) = watch::channel(Arc::new(Feed::new(verified_root(), [target()])));
         let (commands, receipts) = mpsc::channel(100);
         let (api, mut submissions) = api_with_feed(seen);
-        let waiting = api.submitter.waiting().clone();
+        let waiting = api.submitter.pending_documents().clone();
         tokio::spawn(async move {
             while let Some(CommandSubmission { command, answer, .. }) = submissions.next().await {
                 let (digest, encoded) = (command.digest(), command);
@@ -184,11 +184,11 @@ pub(super) fn settings(addresses: &[String], directory: &Path, stale_after: Mill
 }
 
 pub(super) fn start(settings: AgentSettings, target: &ScriptedTarget) -> AgentUnderTest {
-    start_with(settings, |_| target.clone())
+    start_with_actuator(settings, |_| target.clone())
 }
 
 /// Starts an agent whose actuator has access to the event channel, so that it can count unread events.
-pub(super) fn start_with<A: Actuator + 'static>(
+pub(super) fn start_with_actuator<A: Actuator + 'static>(
     settings: AgentSettings,
     actuator: impl FnOnce(&mpsc::Sender<AgentEvent>) -> A,
 ) -> AgentUnderTest {

@@ -46,13 +46,13 @@ impl Actuator for MockPools {
         });
         self.wait_until(|seen| !seen.hanging.contains(&plan.target)).await;
         self.0.send_modify(|seen| seen.reads_in_flight -= 1);
-        Ok(self.0.borrow().states.get(&plan.target).copied().unwrap_or(slots(3)))
+        Ok(self.0.borrow().states.get(&plan.target).copied().unwrap_or(slots_state(3)))
     }
 
     async fn set(&self, plan: &Certified<Plan>, aim: ApplyGoal, _: PlanAttempt) -> Result<(), ActuatorError> {
         self.0.send_modify(|seen| {
             seen.sets += 1;
-            seen.states.insert(plan.document().target.clone(), aim.state_in(plan.document()));
+            seen.states.insert(plan.document().target.clone(), aim.target_state_for(plan.document()));
         });
         Ok(())
     }
@@ -163,7 +163,7 @@ impl FleetTestCluster {
             let (owner, limits) = ((*owner).to_owned(), self.plan.limits.clone());
             (
                 target_id(*target),
-                RosterEntry { owner, agents, labels: BTreeMap::new(), limits, initial: slots(3) },
+                RosterEntry { owner, agents, labels: BTreeMap::new(), limits, initial: slots_state(3) },
             )
         };
         let roster =
@@ -240,7 +240,10 @@ async fn all_shards_are_found_and_a_target_that_hangs_delays_no_other() {
     // Publish more shards than the first request covers, with lower head numbers than the known shards.
     site.publish(2..34, 8, Mode::Act);
     agent.wait_for_events(67, "receipt sent").await;
-    assert_eq!(site.pools.0.borrow().states, (1..68).map(|number| (target_id(number), slots(6))).collect());
+    assert_eq!(
+        site.pools.0.borrow().states,
+        (1..68).map(|number| (target_id(number), slots_state(6))).collect()
+    );
     site.pools.block_reads_of(0..0);
     agent.wait_for_events(68, "receipt sent").await;
     let is_blame = |event: &AgentEvent| matches!(event, AgentEvent::ReplicaFault { kind, .. } if *kind != ResponseFaultKind::Slow);
@@ -253,7 +256,7 @@ async fn all_shards_are_found_and_a_target_that_hangs_delays_no_other() {
 }
 
 #[tokio::test]
-async fn requests_are_bounded_and_a_stop_reaches_targets_waiting_for_a_permit() {
+async fn engine_concurrency_is_limited_and_an_operator_stop_applies_to_waiting_targets() {
     let site = FleetTestCluster::start().await;
     site.pools.block_reads_of(0..12);
     site.publish(0..6, 8, Mode::Act);
@@ -269,7 +272,7 @@ async fn requests_are_bounded_and_a_stop_reaches_targets_waiting_for_a_permit() 
 }
 
 #[tokio::test]
-async fn after_a_restart_without_heads_plans_are_rolled_back_unless_stopped_or_damaged() {
+async fn a_restart_with_stale_heads_rolls_back_all_targets_except_stopped_and_corrupt_ones() {
     let site = FleetTestCluster::start().await;
     site.publish(0..2, 8, Mode::Act);
     let mut agent = site.start_agent("state", LONG_STALE_AFTER);
@@ -287,7 +290,7 @@ async fn after_a_restart_without_heads_plans_are_rolled_back_unless_stopped_or_d
     agent.wait_for_events(1, "rolled back plan 37").await;
     agent.wait_for_events(2, "heads are stale and the newest one has the target on hold").await;
     agent.stop().await.expect("the agent exits cleanly");
-    assert!(site.pools.0.borrow().states.values().eq(&[3, 6, 6, 6].map(slots)));
+    assert!(site.pools.0.borrow().states.values().eq(&[3, 6, 6, 6].map(slots_state)));
 }
 
 #[tokio::test]
@@ -296,12 +299,12 @@ async fn equivocation_in_one_shard_stops_all_targets_until_an_operator_clears_it
     site.publish(0..2, 8, Mode::Act);
     let mut agent = site.start_agent("state", LONG_STALE_AFTER);
     agent.wait_for_events(4, "receipt sent").await;
-    site.plan.desired = slots(7);
+    site.plan.desired = slots_state(7);
     site.publish(1..2, 9, Mode::Act);
     agent.wait_for_events(8, "receipt sent").await;
     assert!(matches!(agent.stop().await, Err(AgentError::Equivocation { .. })));
 
-    (site.plan.seq, site.plan.preconditions.state) = (CycleNumber::new(38), slots(6));
+    (site.plan.seq, site.plan.preconditions.state) = (CycleNumber::new(38), slots_state(6));
     site.publish(0..2, 10, Mode::Act);
     let mut agent = site.start_agent("state", LONG_STALE_AFTER);
     agent.wait_for_events(1, "stopping").await;
@@ -345,7 +348,7 @@ async fn a_single_target_agent_finds_its_shard_without_reporting_replica_faults(
         };
         Box::pin(agent.run(reported)).await.expect("the agent exits cleanly");
     }
-    assert_eq!(site.pools.0.borrow().states, [(target_id(5), slots(6))].into());
+    assert_eq!(site.pools.0.borrow().states, [(target_id(5), slots_state(6))].into());
 }
 
 #[tokio::test]
@@ -365,12 +368,15 @@ async fn only_targets_with_the_agents_key_and_pinned_owner_are_served_even_after
         agent.stop().await.expect("the agent exits cleanly");
         site.publish_roster(9, &[(0, "ours", true), (2, "theirs", true), (3, "ours", true)], has_digest);
         let mut agent = site.start_agent("state", LONG_STALE_AFTER);
-        agent.wait_for_events(1, "not served by this agent: it belongs to theirs").await;
+        agent.wait_for_events(1, "not served by this agent: the target belongs to theirs").await;
         agent.wait_for_events(1, "applied plan").await;
         site.publish_roster(10, &[(3, "ours", true)], has_digest);
         agent.wait_for_events(1, "the target was removed").await;
         agent.stop().await.expect("the agent exits cleanly");
-        assert_eq!(site.pools.0.borrow().states, [(target_id(0), slots(6)), (target_id(3), slots(6))].into());
+        assert_eq!(
+            site.pools.0.borrow().states,
+            [(target_id(0), slots_state(6)), (target_id(3), slots_state(6))].into()
+        );
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{
     Condition, IndicatorReading, Interval, Quantity, Symptom, ThresholdSide, as_confirmed_windows,
-    exact_reading, run_policy, threshold,
+    exact_reading, run_policy, threshold_condition,
 };
 use quorate_documents::policy::DetectorSpec;
 use quorate_types::Millis;
@@ -11,22 +11,22 @@ fn lower_bound_reading(value: i64) -> IndicatorReading {
     IndicatorReading::Fresh(Interval::point(Quantity::from_i64(value)).without_upper_bound())
 }
 
-fn bucket(lower: i64, upper: i64) -> IndicatorReading {
+fn histogram_bucket_reading(lower: i64, upper: i64) -> IndicatorReading {
     IndicatorReading::Fresh(Interval::between(
         Quantity::from_i64(lower).plus(Quantity::from_nanos(1)),
         Quantity::from_i64(upper),
     ))
 }
 
-fn symptoms(condition: Condition, readings: &[IndicatorReading]) -> Vec<Option<Symptom>> {
+fn detect_symptoms(condition: Condition, readings: &[IndicatorReading]) -> Vec<Option<Symptom>> {
     run_policy(condition, &as_confirmed_windows(readings))
         .into_iter()
         .map(|found| found.map(|(symptom, _)| symptom))
         .collect()
 }
 
-const FOUND: Option<Symptom> = Some(Symptom::Threshold);
-const DISPUTED: Option<Symptom> = Some(Symptom::Disputed);
+const THRESHOLD_SYMPTOM: Option<Symptom> = Some(Symptom::Threshold);
+const DISPUTED_SYMPTOM: Option<Symptom> = Some(Symptom::Disputed);
 
 #[test]
 fn a_lower_bound_can_start_but_not_end_an_above_threshold_symptom() {
@@ -38,43 +38,54 @@ fn a_lower_bound_can_start_but_not_end_an_above_threshold_symptom() {
         exact_reading(5),
     ];
     assert_eq!(
-        symptoms(threshold(ThresholdSide::Above, 20, 5, 0), &readings),
-        [None, FOUND, DISPUTED, FOUND, None]
+        detect_symptoms(threshold_condition(ThresholdSide::Above, 20, 5, 0), &readings),
+        [None, THRESHOLD_SYMPTOM, DISPUTED_SYMPTOM, THRESHOLD_SYMPTOM, None]
     );
 }
 
 #[test]
 fn a_lower_bound_never_starts_a_below_threshold_symptom() {
     let readings = [lower_bound_reading(0), exact_reading(3), exact_reading(0), lower_bound_reading(9)];
-    assert_eq!(symptoms(threshold(ThresholdSide::Below, 1, 5, 0), &readings), [DISPUTED, None, FOUND, None]);
+    assert_eq!(
+        detect_symptoms(threshold_condition(ThresholdSide::Below, 1, 5, 0), &readings),
+        [DISPUTED_SYMPTOM, None, THRESHOLD_SYMPTOM, None]
+    );
 }
 
 #[test]
 fn a_threshold_on_a_bucket_boundary_is_never_disputed() {
-    let readings = [bucket(1_000, 5_000), bucket(5_000, 10_000), bucket(1_000, 5_000), bucket(500, 1_000)];
+    let readings = [
+        histogram_bucket_reading(1_000, 5_000),
+        histogram_bucket_reading(5_000, 10_000),
+        histogram_bucket_reading(1_000, 5_000),
+        histogram_bucket_reading(500, 1_000),
+    ];
     assert_eq!(
-        symptoms(threshold(ThresholdSide::Above, 5_000, 1_000, 0), &readings),
-        [None, FOUND, FOUND, None]
+        detect_symptoms(threshold_condition(ThresholdSide::Above, 5_000, 1_000, 0), &readings),
+        [None, THRESHOLD_SYMPTOM, THRESHOLD_SYMPTOM, None]
     );
-    assert_eq!(symptoms(threshold(ThresholdSide::Above, 2_000, 1_000, 0), &readings[..1]), [DISPUTED]);
+    assert_eq!(
+        detect_symptoms(threshold_condition(ThresholdSide::Above, 2_000, 1_000, 0), &readings[..1]),
+        [DISPUTED_SYMPTOM]
+    );
 }
 
 #[test]
-fn an_undecided_window_restarts_the_hold_time() {
+fn a_reading_that_straddles_the_threshold_restarts_the_hold_time() {
     let readings =
         [exact_reading(30), lower_bound_reading(1), exact_reading(30), exact_reading(30), exact_reading(30)];
     assert_eq!(
-        symptoms(threshold(ThresholdSide::Above, 20, 5, 20), &readings),
-        [None, None, None, None, FOUND]
+        detect_symptoms(threshold_condition(ThresholdSide::Above, 20, 5, 20), &readings),
+        [None, None, None, None, THRESHOLD_SYMPTOM]
     );
 }
 
 #[test]
-fn an_outlier_is_found_in_a_high_lower_bound_but_not_in_a_low_one() {
+fn a_lower_bound_reading_is_an_outlier_if_unusually_high_but_not_if_low() {
     let outlier = || Condition::Detection { detection: Box::new(DetectorSpec::Outlier), hold: Millis::ZERO };
     let last = |reading| {
         let usual = (0..700).map(|nth| exact_reading(1_000 + nth * 7 % 13));
-        symptoms(outlier(), &usual.chain([reading]).collect::<Vec<_>>()).pop().flatten()
+        detect_symptoms(outlier(), &usual.chain([reading]).collect::<Vec<_>>()).pop().flatten()
     };
     assert_eq!(
         [exact_reading(3), lower_bound_reading(3), lower_bound_reading(9_000)].map(last),

@@ -31,7 +31,7 @@ fn starvation_genesis() -> Genesis {
 }
 
 #[test]
-fn an_expression_is_reported_once_it_holds_at_every_point_for_the_hold_time() {
+fn an_expression_is_reported_once_it_is_certainly_true_for_the_hold_time() {
     let (yes, alive, silence) =
         (Finality::Confirmed, exact_reading(1), reading_without_samples(Some(90), 10_000));
     let (holds, ends) = (
@@ -96,7 +96,7 @@ fn an_expression_is_reported_once_it_holds_at_every_point_for_the_hold_time() {
 /// The backlog is measured every third window, and one of its readings is a spike. The other series are
 /// measured in every window.
 #[test]
-fn the_series_that_started_a_symptom_must_be_measured_again() {
+fn a_symptom_is_reported_only_after_its_triggering_series_is_measured_again() {
     for (odd, expected) in [(true, None), (false, Some(Symptom::Expression))] {
         let mut analyzer = Analyzer::new(&starvation_genesis());
         let backlogs = [
@@ -131,7 +131,7 @@ fn a_combination_of_values_that_too_few_reports_contain_is_disputed() {
     ];
     let names = ["a", "b"].map(str::to_owned).to_vec();
     let expression = Expression::new(names, steps.to_vec()).expect("the expression is valid");
-    let mut genesis = genesis(&[threshold(ThresholdSide::Above, 1, 0, 0)]);
+    let mut genesis = genesis(&[threshold_condition(ThresholdSide::Above, 1, 0, 0)]);
     let others = vec![genesis.policies[0].indicator.clone()];
     genesis.policies[0].condition =
         Condition::Expression { expression: Box::new(expression), others, hold: Millis::ZERO };
@@ -166,7 +166,7 @@ fn an_expression_is_unconfirmed_in_a_window_with_missing_readings() {
 }
 
 #[test]
-fn an_expression_that_refers_to_an_unknown_expression_is_unknown() {
+fn an_expression_that_depends_on_an_undecided_expression_is_also_undecided() {
     let expression = |names: &[&str], steps: &[ExpressionStep]| {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
         Box::new(Expression::new(names, steps.to_vec()).expect("the expression is valid"))
@@ -179,8 +179,10 @@ fn an_expression_that_refers_to_an_unknown_expression_is_unknown() {
         ExpressionStep::Number(Quantity::ONE),
         ExpressionStep::Compare(Comparison::Less),
     ];
-    let mut genesis =
-        genesis(&[threshold(ThresholdSide::Above, 1, 0, 0), threshold(ThresholdSide::Above, 1, 0, 0)]);
+    let mut genesis = genesis(&[
+        threshold_condition(ThresholdSide::Above, 1, 0, 0),
+        threshold_condition(ThresholdSide::Above, 1, 0, 0),
+    ]);
     let others = vec![genesis.policies[0].indicator.clone()];
     genesis.policies[0].condition = Condition::Expression {
         expression: expression(&["done", "started"], &half),

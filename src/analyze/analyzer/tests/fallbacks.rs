@@ -28,8 +28,8 @@ fn genesis_with_fallback(condition: Condition, statistic: Statistic) -> Genesis 
 }
 
 #[test]
-fn a_missing_gauge_makes_a_policy_blind_but_a_silent_event_counter_does_not() {
-    let above = || threshold(ThresholdSide::Above, 5, 0, 0);
+fn a_missing_gauge_counts_as_missing_data_but_a_silent_event_counter_does_not() {
+    let above = || threshold_condition(ThresholdSide::Above, 5, 0, 0);
     let stall = || {
         let backlog = genesis(&[above()]).policies[0].indicator.clone();
         let detection = Box::new(DetectorSpec::Stall { backlog });

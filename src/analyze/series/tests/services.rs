@@ -7,12 +7,12 @@
 
 use std::{env, fs, path::Path};
 
-use super::{CleanSamples, CleanSeries, Quantity, SeriesDetector, SeriesSample, detector, number};
+use super::{CleanSamples, CleanSeries, Quantity, SeriesDetector, SeriesSample, detector_by_name, quantity};
 use quorate_tables::CsvTable;
 
 /// The held-out series of Microsoft's Cloud Monitoring Dataset on which detector accuracy is measured. Twelve
 /// other series were used to tune the detectors' constants.
-const HELD_OUT: [&str; 11] = [
+const HELD_OUT_SERIES: [&str; 11] = [
     "application-crash-rate-1/app1-02.csv",
     "application-crash-rate-1/app1-04.csv",
     "application-crash-rate-2/app2-02.csv",
@@ -49,7 +49,7 @@ fn read_series(path: &Path) -> LabelledSeries {
             }
         }
         let (_, at) = row.time().expect("the row has a time");
-        samples.push(SeriesSample { at, value: number(value.parse().expect("a number")) });
+        samples.push(SeriesSample { at, value: quantity(value.parse().expect("a number")) });
     }
     LabelledSeries { samples, events }
 }
@@ -82,12 +82,12 @@ fn measure_accuracy(mut detector: impl FnMut() -> SeriesDetector, services: &[La
 #[ignore = "needs a public data set: `just detectors-on-services DIRECTORY`"]
 fn accuracy_on_real_services_matches_the_docs() {
     let directory = env::var_os("QUORATE_SERVICES").expect("QUORATE_SERVICES names the data set's directory");
-    let held_out = HELD_OUT.map(|name| read_series(&Path::new(&directory).join(name)));
+    let held_out = HELD_OUT_SERIES.map(|name| read_series(&Path::new(&directory).join(name)));
     assert_eq!(held_out.iter().map(|service| service.samples.len()).sum::<usize>(), 24_866);
     for (name, expected) in
         [("incidents", [30, 11, 36, 16]), ("outlier", [30, 18, 51, 17]), ("level-shift", [30, 1, 15, 14])]
     {
-        let measured @ [later, found, alarms, wrong] = measure_accuracy(|| detector(name), &held_out);
+        let measured @ [later, found, alarms, wrong] = measure_accuracy(|| detector_by_name(name), &held_out);
         println!("{name}: {found} of {later} later incidents found, {wrong} of {alarms} alarms false");
         assert_eq!(measured, expected, "{name}");
     }
@@ -112,7 +112,7 @@ fn generated_services() -> Vec<LabelledSeries> {
 #[test]
 fn accuracy_on_generated_services_matches_the_docs() {
     let services = generated_services();
-    let found =
-        ["incidents", "outlier", "level-shift"].map(|name| measure_accuracy(|| detector(name), &services));
+    let found = ["incidents", "outlier", "level-shift"]
+        .map(|name| measure_accuracy(|| detector_by_name(name), &services));
     assert_eq!(found, [[44, 26, 55, 19], [44, 26, 44, 10], [44, 1, 4, 3]]);
 }

@@ -23,7 +23,7 @@ use quorate_documents::{
 use quorate_types::{Digest, Height, TargetId, format_duration};
 
 /// The maximum number of targets listed in a warning. One agent may serve thousands.
-const MAX_NAMED: usize = 10;
+const MAX_TARGETS_IN_WARNING: usize = 10;
 
 /// Checks that the cluster can move from its current rules version, if known, to the requested one.
 pub(super) fn check_rules(requested: u32, in_force: Option<u32>) -> anyhow::Result<()> {
@@ -278,7 +278,8 @@ fn write_outdated_agent_warnings(
     rules: u32,
 ) -> fmt::Result {
     let OutdatedAgents { targets, count, unnamed, complete } = outdated;
-    let mut names: Vec<String> = targets.iter().take(MAX_NAMED).map(ToString::to_string).collect();
+    let mut names: Vec<String> =
+        targets.iter().take(MAX_TARGETS_IN_WARNING).map(ToString::to_string).collect();
     if let more @ 1.. = count.saturating_sub(names.len()) {
         names.push(format!("{more} more targets"));
     }
@@ -309,12 +310,11 @@ mod tests {
     use quorate_documents::fixtures::{next_root, root, target};
 
     #[test]
-    fn older_and_unknown_rules_are_refused() {
+    fn older_and_unknown_rules_versions_are_rejected() {
         for (requested, in_force) in [(2, Some(2)), (3, Some(2)), (1, None)] {
             check_rules(requested, in_force).expect("the upgrade is allowed");
         }
-        for (requested, expected) in
-            [(1, "cannot return to rules 1"), (0, "is unknown"), (99, "is unknown")]
+        for (requested, expected) in [(1, "cannot return to rules 1"), (0, "is unknown"), (99, "is unknown")]
         {
             let error = check_rules(requested, Some(2)).expect_err(expected).to_string();
             assert!(error.contains(expected), "{error}");
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proposal_lists_a_change_of_rules_and_offers_newer_ones() {
+    fn a_root_proposal_lists_a_rules_version_change_and_mentions_newer_versions() {
         let text = |in_force: Option<u32>, rules: u32| {
             let next = Root { rules: Some(rules), ..next_root() };
             RootProposal::new(Path::new("next.toml"), &root(), &[], in_force, &next).to_string()

@@ -87,7 +87,7 @@ async fn submit_standby_root(
     let (overview, _) = replicas
         .await_conduct_overview(|it| it.standby.contains(&standby) || it.epoch >= standby.epoch)
         .await?;
-    output.event(&StandbyEvent { standby, has_begun: overview.epoch >= standby.epoch })?;
+    output.event(&StandbyRootEvent { standby, has_begun: overview.epoch >= standby.epoch })?;
     Ok(ExitCode::Done)
 }
 
@@ -120,13 +120,13 @@ impl RefusalBuffer {
 
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "standby")]
-struct StandbyEvent {
+struct StandbyRootEvent {
     #[serde(flatten)]
     standby: StandbyRootSummary,
     has_begun: bool,
 }
 
-impl fmt::Display for StandbyEvent {
+impl fmt::Display for StandbyRootEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.has_begun {
             write!(f, "epoch {} has started", self.standby.epoch)

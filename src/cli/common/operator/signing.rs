@@ -23,7 +23,7 @@ const REQUEST_LIFETIME: Millis = Millis::from_secs(300);
 
 /// How long an operator's signature on a policy change or another proposal stays valid. It gives the other
 /// owners' operators a working day to review.
-const POLICIES_LIFETIME: Millis = Millis::from_secs(86_400);
+const PROPOSAL_SIGNATURE_LIFETIME: Millis = Millis::from_secs(86_400);
 
 /// The upper bound of the backoff before the first retry of a refused request. It doubles after each refusal,
 /// up to [`MAX_BACKOFF`].
@@ -88,7 +88,9 @@ impl OperatorSession {
             OperatorAction::Conduct { motion: Motion::Drill { .. } | Motion::EndDrill {} } => {
                 REQUEST_LIFETIME
             }
-            OperatorAction::ChangePolicies { .. } | OperatorAction::Conduct { .. } => POLICIES_LIFETIME,
+            OperatorAction::ChangePolicies { .. } | OperatorAction::Conduct { .. } => {
+                PROPOSAL_SIGNATURE_LIFETIME
+            }
             OperatorAction::Stop { .. }
             | OperatorAction::Resume { .. }
             | OperatorAction::BindAgent { .. }
@@ -115,9 +117,8 @@ impl OperatorSession {
             let error = anyhow::anyhow!(
                 "the request has {bytes} bytes, but replicas accept at most {MAX_TARGET_CHANGE_BYTES}"
             );
-            return Err(
-                Failure::refused(error).with_hint("change some of the targets first, and then the rest in a second request")
-            );
+            return Err(Failure::refused(error)
+                .with_hint("change some of the targets first, and then the rest in a second request"));
         }
         Ok((signed, envelope))
     }
@@ -173,7 +174,7 @@ mod tests {
     };
     use quorate_runtime::http::client::HttpClient;
 
-    const STOP: OperatorAction =
+    const STOP_ACTION: OperatorAction =
         OperatorAction::Stop { targets: TargetSelection::All(AllTargets::All), mode: StopMode::Hold };
 
     /// Submits a stop request to a mock replica that refuses it twice: first on submission, and then in the
@@ -202,7 +203,7 @@ mod tests {
                     json!({"digest": digest, "operator": "ana", "status": "refused", "reason": reason, "why": text}),
                 )),
                 _ => Ok(Json(
-                    json!({"digest": digest, "operator": "ana", "status": "committed", "request": STOP, "heads": []}),
+                    json!({"digest": digest, "operator": "ana", "status": "committed", "request": STOP_ACTION, "heads": []}),
                 )),
             }
         });
@@ -219,7 +220,7 @@ mod tests {
         let replicas =
             ClusterConnection { client, root: verified_root(), roots: roots(), served_by: None, output };
         let session = OperatorSession { replicas, key: operator_keys()[0].clone(), counter, output };
-        let result = session.commit(STOP).await.map(drop).map_err(|failure| failure.code());
+        let result = session.commit(STOP_ACTION).await.map(drop).map_err(|failure| failure.code());
         (result, counters.lock().expect("no panic").clone())
     }
 

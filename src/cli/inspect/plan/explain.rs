@@ -171,7 +171,7 @@ impl PolicyExplanation {
         findings: &[Finding],
     ) -> Self {
         let own = findings.iter().filter(|finding| finding.policy.as_deref() == Some(policy.name.as_str()));
-        let readings = snapshot.genesis.readings_of(index, &snapshot.readings);
+        let readings = snapshot.genesis.readings_for_policy(index, &snapshot.readings);
         Self {
             policy: policy.name.clone(),
             reads: describe_inputs(policy, |_, indicator| describe_indicator(indicator))
@@ -254,7 +254,7 @@ impl PlanExplanation {
             digest: Digest::of(&body),
             equals_the_certified: certified.map(|certified| certified == body),
             limits: describe_limits(&plan.limits) + &rests,
-            history: snapshot.targets.get(&plan.target).map_or(String::new(), describe_history),
+            history: snapshot.targets.get(&plan.target).map_or(String::new(), describe_plan_history),
             checker: match check_with(plan, facts) {
                 Ok(()) => Vec::new(),
                 Err(violations) => violations.iter().map(ToString::to_string).collect(),
@@ -343,7 +343,9 @@ fn describe_expression_parts(
     for (index, (step, value)) in expression.steps().iter().zip(values).enumerate() {
         let holds = match value {
             StepValue::Condition(Truth::Every) => "holds",
-            StepValue::Condition(Truth::Some) => "holds for only some of the values in the range of the reading",
+            StepValue::Condition(Truth::Some) => {
+                "holds for only some of the values in the range of the reading"
+            }
             StepValue::Condition(Truth::None) => "does not hold",
             StepValue::Unknown(_) => "cannot be decided",
             StepValue::Number(_) => continue,
@@ -517,7 +519,7 @@ fn describe_limits(limits: &Limits) -> String {
     }
 }
 
-fn describe_history(state: &TargetState) -> String {
+fn describe_plan_history(state: &TargetState) -> String {
     let policies: BTreeSet<&str> = state.recent_plans.iter().map(|plan| plan.policy.as_str()).collect();
     let policies: Vec<&str> = policies.into_iter().collect();
     let mut words = match state.recent_plans.last() {
@@ -531,7 +533,9 @@ fn describe_history(state: &TargetState) -> String {
     };
     for (policy, record) in &state.records {
         let TrackRecord { better, worse, inconclusive, failures_in_a_row, told: reported } = record;
-        words += &format!("; outcomes of plans by {policy}: {better} better, {worse} worse, {inconclusive} inconclusive");
+        words += &format!(
+            "; outcomes of plans by {policy}: {better} better, {worse} worse, {inconclusive} inconclusive"
+        );
         if *failures_in_a_row > 0 {
             words += &format!(", the last {failures_in_a_row} evaluated plans made things worse");
         }
@@ -547,7 +551,8 @@ fn describe_history(state: &TargetState) -> String {
         );
     }
     if let Some(failed) = &state.failed {
-        words += &format!("; the newest plan made things worse, and a rollback would restore {}", failed.back);
+        words +=
+            &format!("; the newest plan made things worse, and a rollback would restore {}", failed.back);
     }
     words
 }
@@ -568,7 +573,7 @@ mod tests {
     use quorate_plan::plan;
     use quorate_types::{CycleNumber, Digest, Epoch, Quantity, UnixMillis, WindowIndex};
 
-    const STARVED: &str = r#"
+    const STARVATION_POLICIES: &str = r#"
 [[policy]]
 name = "starved"
 when = { expr = "backlog > 20 && done / started < 0.5 && !found('silent')", for = "30s" }
@@ -585,8 +590,8 @@ when = { absent = 1.5 }
 "#;
 
     #[test]
-    fn an_expression_is_explained_with_its_inputs_and_part_by_part() {
-        let file = PolicyFile::parse("starved.toml", STARVED).expect("it is valid");
+    fn an_expression_is_explained_with_its_inputs_and_each_subexpression() {
+        let file = PolicyFile::parse("starved.toml", STARVATION_POLICIES).expect("it is valid");
         let genesis = Genesis {
             rules: Rules::NEWEST,
             parameters: *file.parameters(),

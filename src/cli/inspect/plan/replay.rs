@@ -42,7 +42,7 @@ pub(super) fn run(gathered: &LoadedBundle, output: CliOutput) -> Result<ExitCode
     if let Some(certified) = &gathered.certified {
         // A policy has one action, so it produces at most one plan per cycle.
         for (_, body) in &chosen {
-            compare(body, certified)?;
+            check_plans_identical(body, certified)?;
         }
     }
     let is_compared = gathered.certified.is_some();
@@ -57,7 +57,7 @@ fn parse_plan(body: &[u8]) -> Result<Plan, Failure> {
 }
 
 /// Checks that the two plans are byte-identical. The error names the first field that differs.
-fn compare(replayed: &[u8], certified: &[u8]) -> Result<(), Failure> {
+fn check_plans_identical(replayed: &[u8], certified: &[u8]) -> Result<(), Failure> {
     if replayed == certified {
         return Ok(());
     }

@@ -98,11 +98,11 @@ pub(super) struct LoadedBundle {
 
 impl BundleSource {
     /// Loads the evidence bundle from the `--bundle` file if one is given, and otherwise from a replica.
-    pub(super) fn get(self, plan: Option<&Path>) -> Result<LoadedBundle, Failure> {
+    pub(super) fn load_bundle(self, plan: Option<&Path>) -> Result<LoadedBundle, Failure> {
         let Some(path) = &self.bundle else {
             let mut fetched = None;
             run_async(async {
-                fetched = Some(fetch(&self).await?);
+                fetched = Some(fetch_plan_and_bundle(&self).await?);
                 Ok(ExitCode::Done)
             })?;
             return Ok(fetched.expect("the fetch succeeded, or its error was returned above"));
@@ -140,7 +140,7 @@ impl LoadedBundle {
 }
 
 /// Fetches a plan and its evidence bundle from a replica.
-pub(super) async fn fetch(source: &BundleSource) -> Result<LoadedBundle, Failure> {
+pub(super) async fn fetch_plan_and_bundle(source: &BundleSource) -> Result<LoadedBundle, Failure> {
     let name = source.name.clone().ok_or_else(|| {
         Failure::usage(anyhow::anyhow!(
             "no plan selected: pass a digest prefix, a cycle number or --bundle FILE"
@@ -176,7 +176,8 @@ pub(super) async fn fetch(source: &BundleSource) -> Result<LoadedBundle, Failure
     if Digest::of(&bytes) != plan.evidence {
         let reported =
             anyhow::anyhow!("{url} returned an evidence bundle that does not match the digest in the plan");
-        return Err(Failure::refused(reported).with_hint("query another replica, and investigate the replica that returned this bundle"));
+        return Err(Failure::refused(reported)
+            .with_hint("query another replica, and investigate the replica that returned this bundle"));
     }
     let bundle = EvidenceBundle::from_bytes(&bytes).map_err(Failure::refused)?;
     let certified = (meant.len() == 1).then(|| body.clone());

@@ -22,12 +22,12 @@ use quorate_types::TargetId;
 
 /// The minimum time to wait for the status of the remaining replicas after a majority has responded. The wait
 /// is limited so that a stalled replica cannot block the output.
-const GRACE: Duration = Duration::from_secs(5);
+const STRAGGLER_WAIT_AFTER_MAJORITY: Duration = Duration::from_secs(5);
 
 /// The minimum time to wait for more status responses while only a minority of the replicas has responded. It
 /// is longer than the wait after a majority has responded, so that one fast replica cannot make the others
 /// time out.
-const MINORITY_GRACE: Duration = Duration::from_secs(20);
+const STRAGGLER_WAIT_AFTER_MINORITY: Duration = Duration::from_secs(20);
 
 pub(super) async fn fetch_all_statuses(
     client: &HttpClient,
@@ -56,7 +56,11 @@ pub(super) async fn fetch_all_statuses(
         lines[nth].response = status;
         let answered = lines.iter().filter(|line| line.response.is_ok()).count();
         if answered > 0 {
-            let grace = if answered * 2 > lines.len() { GRACE } else { MINORITY_GRACE };
+            let grace = if answered * 2 > lines.len() {
+                STRAGGLER_WAIT_AFTER_MAJORITY
+            } else {
+                STRAGGLER_WAIT_AFTER_MINORITY
+            };
             let end = Instant::now() + began.elapsed().max(grace);
             deadline = Some(deadline.map_or(end, |earlier: Instant| earlier.min(end)));
         }

@@ -22,7 +22,7 @@ use quorate_types::{Digest, Millis, UnixMillis, Utc};
 
 /// How long before a certificate or key expires the status starts to warn about it. This leaves enough time
 /// to get a new one.
-const EXPIRES_SOON: Millis = Millis::from_secs(21 * 86_400);
+const EXPIRY_WARNING_PERIOD: Millis = Millis::from_secs(21 * 86_400);
 
 /// Displays the status of all replicas as a table.
 pub(super) struct StatusTable<'a>(pub(super) &'a [ReplicaStatusResult]);
@@ -138,7 +138,7 @@ fn write_expiries(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
     for status in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
         for Expiry { what, at_ms } in &status.expires {
             let left = at_ms.since(status.agreed_time_ms);
-            if status.agreed_time_ms == UnixMillis::ZERO || left > EXPIRES_SOON {
+            if status.agreed_time_ms == UnixMillis::ZERO || left > EXPIRY_WARNING_PERIOD {
                 continue;
             }
             let (replica, days) = (&status.replica, left.as_millis() / 86_400_000);
@@ -165,7 +165,11 @@ fn write_checkpoints(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) 
     }
     for ((height, state), replicas) in checkpoints {
         let state = state.get(..16).unwrap_or(&state);
-        writeln!(f, "checkpoint at height {height} (state {state}){}", only_suffix(&replicas, lines))?;
+        writeln!(
+            f,
+            "checkpoint at height {height} (state {state}){}",
+            format_replica_subset_suffix(&replicas, lines)
+        )?;
     }
     for status in statuses() {
         if let Some(GapStatus { first, last }) = status.store.gap {
@@ -188,7 +192,8 @@ fn write_findings(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
     for ((about, symptom, since), (finding, replicas)) in findings {
         let by = if finding.policy.is_some() { "found by" } else { "found for" };
         let seen = finding_details(symptom, finding.observed.as_deref(), finding.against.as_deref());
-        let (about, only) = (about.unwrap_or("the control loop itself"), only_suffix(&replicas, lines));
+        let (about, only) =
+            (about.unwrap_or("the control loop itself"), format_replica_subset_suffix(&replicas, lines));
         writeln!(f, "{by} {about}: {symptom} since {}{seen}{only}", Utc(since))?;
     }
     Ok(())
@@ -204,7 +209,7 @@ fn write_evidence(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
     }
     for (digest, (proof, replicas)) in proofs {
         let EvidenceStatus { replica, kind, about, .. } = proof;
-        let (kind, only) = (kind.as_str(), only_suffix(&replicas, lines));
+        let (kind, only) = (kind.as_str(), format_replica_subset_suffix(&replicas, lines));
         writeln!(f, "evidence {digest} against {replica}: {kind}, {about}{only}")?;
     }
     Ok(())
@@ -232,7 +237,9 @@ fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
         }
         facts.into_iter().for_each(|fact| reported_by.entry(fact).or_default().push(&status.replica));
     }
-    reported_by.iter().try_for_each(|(fact, replicas)| writeln!(f, "{fact}{}", only_suffix(replicas, lines)))
+    reported_by.iter().try_for_each(|(fact, replicas)| {
+        writeln!(f, "{fact}{}", format_replica_subset_suffix(replicas, lines))
+    })
 }
 
 /// The maximum number of lines in a section of the status output. If there are more targets than this, only
@@ -252,9 +259,13 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
     let all = targets.len();
     if all > MAX_LISTED {
         targets.retain(|(.., mode), (_, replicas)| {
-            *mode != Mode::Act || !only_suffix(replicas, lines).is_empty()
+            *mode != Mode::Act || !format_replica_subset_suffix(replicas, lines).is_empty()
         });
-        writeln!(f, "targets: {} are active according to all replicas; `-o jsonl` lists them", all - targets.len())?;
+        writeln!(
+            f,
+            "targets: {} are active according to all replicas; `-o jsonl` lists them",
+            all - targets.len()
+        )?;
     }
     let mut targets = Vec::from_iter(targets);
     let mut unlisted: BTreeMap<Mode, usize> = BTreeMap::new();
@@ -264,7 +275,7 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
         targets.drain(MAX_LISTED..).for_each(|((.., mode), _)| *unlisted.entry(mode).or_default() += 1);
     }
     for ((name, seq, _), (target, replicas)) in targets {
-        let (only, mode) = (only_suffix(&replicas, lines), describe_target_mode(target));
+        let (only, mode) = (format_replica_subset_suffix(&replicas, lines), describe_target_mode(target));
         if seq == 0 {
             writeln!(f, "target {name}: {mode}, no plan yet{only}")?;
             continue;
@@ -293,7 +304,11 @@ fn write_policies(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
             [] => "from the genesis".to_owned(),
             signers => format!("in force{since}, signed by {}", signers.join(", ")),
         };
-        writeln!(f, "policies: {count} ({in_force:?}) {origin}{}", only_suffix(&replicas, lines))?;
+        writeln!(
+            f,
+            "policies: {count} ({in_force:?}) {origin}{}",
+            format_replica_subset_suffix(&replicas, lines)
+        )?;
         for PolicySignatureStatus { operator, policies, until_ms, .. } in waiting {
             writeln!(
                 f,
@@ -341,7 +356,7 @@ fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
         }
     }
     for (stopped, replicas) in unknown.iter().take(MAX_LISTED) {
-        writeln!(f, "{stopped}{}", only_suffix(replicas, lines))?;
+        writeln!(f, "{stopped}{}", format_replica_subset_suffix(replicas, lines))?;
     }
     if let more @ 1.. = unknown.len().saturating_sub(MAX_LISTED) {
         writeln!(f, "{more} more lines about sources that may have stopped sending; `-o jsonl` lists them")?;
@@ -351,7 +366,7 @@ fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
 
 /// Returns a suffix such as ` (only r0)` for a status line that only `replicas` report. Returns an empty
 /// string if `replicas` includes every replica that responded.
-fn only_suffix(replicas: &[&str], lines: &[ReplicaStatusResult]) -> String {
+fn format_replica_subset_suffix(replicas: &[&str], lines: &[ReplicaStatusResult]) -> String {
     let answered = lines.iter().filter(|line| line.response.is_ok()).count();
     if replicas.len() == answered { String::new() } else { format!(" (only {})", replicas.join(", ")) }
 }

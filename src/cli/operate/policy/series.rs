@@ -55,7 +55,9 @@ pub(super) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
     let file = PolicyFile::read(&arguments.file).map_err(Failure::configuration)?;
     let genesis = file.outline();
     let (mut series, mut in_force, mut warnings, mut instances) = (None, None, Vec::new(), Vec::new());
-    if let Some((served, list)) = fetch(&arguments, !genesis.templates().is_empty(), &mut warnings).await? {
+    if let Some((served, list)) =
+        fetch_series_and_policies(&arguments, !genesis.templates().is_empty(), &mut warnings).await?
+    {
         in_force = served;
         // If the replica runs a rules version that this binary does not support, use the newest supported
         // one.
@@ -76,7 +78,7 @@ pub(super) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
                     .extend(policies.iter().map(|instance| InstanceMatches::from_policy(instance, &known)));
             }
         }
-        warnings.extend(unmatched_seen_warnings(&file, &known));
+        warnings.extend(unmatched_state_selector_warnings(&file, &known));
         series = Some(posted.len());
     }
     let coverage = CoverageReport::from_genesis(genesis, in_force.as_ref());
@@ -94,7 +96,7 @@ pub(super) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
 
 /// Fetches a replica's series, and its policies if needed. If the replicas come from `QUORATE_REPLICAS`, a
 /// failure is only a warning.
-async fn fetch(
+async fn fetch_series_and_policies(
     arguments: &PolicyCheckArgs,
     needs_policies: bool,
     warnings: &mut Vec<String>,
@@ -177,14 +179,16 @@ fn bucket_warning(
 /// Returns a warning for each target whose `seen` selector, which selects the series that report its actual
 /// state, matches no series. Only the first few warnings include a reason, because finding one scans all
 /// series.
-fn unmatched_seen_warnings(file: &PolicyFile, known: &ReportedSeriesIndex<'_>) -> Vec<String> {
+fn unmatched_state_selector_warnings(file: &PolicyFile, known: &ReportedSeriesIndex<'_>) -> Vec<String> {
     let mut targets = file.seen_selectors().filter(|(_, selectors)| known.has_unmatched_selector(*selectors));
     let mut reported = Vec::new();
     for (target, selectors) in targets.by_ref().take(MAX_REASONS_LISTED) {
         reported.extend(unmatched_selector_warnings(&format!("`seen` of target {target}"), selectors, known));
     }
     let more = format_truncated_names(targets.map(|(target, _)| target));
-    reported.extend((!more.is_empty()).then(|| format!("`seen` also matches no series for these targets: {more}")));
+    reported.extend(
+        (!more.is_empty()).then(|| format!("`seen` also matches no series for these targets: {more}")),
+    );
     reported
 }
 
@@ -276,7 +280,9 @@ fn missing_statistic_warnings(
         let (name, statistic) = (&selector.name, statistic.as_str());
         let lacks = !has.is_empty() && !has.contains(statistic);
         let has = has.into_iter().collect::<Vec<_>>().join(", ");
-        lacks.then(|| format!("{what} reads `{statistic}` of {name}, but that series has only these statistics: {has}"))
+        lacks.then(|| {
+            format!("{what} reads `{statistic}` of {name}, but that series has only these statistics: {has}")
+        })
     })
 }
 
@@ -385,7 +391,7 @@ mod tests {
         sample_interval_warning, unmatched_selector_warnings,
     };
     use quorate_documents::{
-        fixtures::finding_policy,
+        fixtures::policy_without_action,
         observation::{AttributeValue, SeriesKey},
         policy::{Policy, ThresholdSide},
         rules::Rules,
@@ -396,7 +402,7 @@ mod tests {
     fn an_unmatched_selector_warning_suggests_the_closest_series() {
         let series = [queue_series(&["last"])];
         let known = ReportedSeriesIndex::new(Rules::One, &series);
-        let policy = finding_policy("waiting");
+        let policy = policy_without_action("waiting");
         let reported = |policy: &Policy| {
             unmatched_selector_warnings("it", policy.selectors(), &known).collect::<Vec<_>>()
         };
@@ -440,7 +446,7 @@ mod tests {
         for (seconds, is_reported) in [(0, false), (30, true), (60, false)] {
             let (enter, leave, hold) = (Quantity::ONE, Quantity::ZERO, Millis::from_secs(seconds));
             let condition = Condition::Threshold { side: ThresholdSide::Above, enter, leave, hold };
-            let policy = Policy { condition, ..finding_policy("waiting") };
+            let policy = Policy { condition, ..policy_without_action("waiting") };
             let reported = sample_interval_warning("it", &policy, &known);
             assert_eq!(
                 reported.is_some_and(|reported| reported.starts_with("it acts after 60 s")),
@@ -452,13 +458,19 @@ mod tests {
 
     #[test]
     fn reading_a_statistic_that_the_series_lacks_causes_a_warning() {
-        let policy = finding_policy("waiting");
+        let policy = policy_without_action("waiting");
         let rows: [(&[&str], &[&str]); 4] = [
             (&["last", "max", "mean", "min"], &[]),
-            (&["increase"], &["it reads `last` of queue, but that series has only these statistics: increase"]),
+            (
+                &["increase"],
+                &["it reads `last` of queue, but that series has only these statistics: increase"],
+            ),
             // A distribution without values has no known statistics yet.
             (&[], &[]),
-            (&["increase", "mean"], &["it reads `last` of queue, but that series has only these statistics: increase, mean"]),
+            (
+                &["increase", "mean"],
+                &["it reads `last` of queue, but that series has only these statistics: increase, mean"],
+            ),
         ];
         for (statistics, expected) in rows {
             let series = [queue_series(statistics)];

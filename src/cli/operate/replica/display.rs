@@ -95,12 +95,19 @@ impl fmt::Display for Ranking {
         }
         standby.iter().try_for_each(|root| writeln!(f, "{root}"))?;
         write_connectivity(f, reach)?;
-        self.links.problems().iter().try_for_each(|failure| writeln!(f, "current connection problem: {failure}"))?;
+        self.links
+            .problems()
+            .iter()
+            .try_for_each(|failure| writeln!(f, "current connection problem: {failure}"))?;
         if let Some(record) = drill.as_ref().filter(|record| record.end.is_none()) {
             writeln!(f, "drill in progress: {}", record.drill)?;
         }
         for OpenMotion { motion, signed_for, missing } in motions {
-            writeln!(f, "open vote, signed by operators of {}, {missing} more needed: {motion}", comma_separated(signed_for))?;
+            writeln!(
+                f,
+                "open vote, signed by operators of {}, {missing} more needed: {motion}",
+                comma_separated(signed_for)
+            )?;
         }
         write!(f, "settings: {settings}")
     }

@@ -25,7 +25,8 @@ const PAGE_SIZE: usize = 100;
 /// supports.
 const MAX_PAGES: usize = 1000;
 
-const LIST_CHANGED_MESSAGE: &str = "the engine's list of resources changed while it was read; run the command again";
+const LIST_CHANGED_MESSAGE: &str =
+    "the engine's list of resources changed while it was read; run the command again";
 const DAGSTER_POOLS: &str = "{ instance { concurrencyLimits { concurrencyKey limit } } }";
 
 /// The `pool_name` label, which holds an Airflow pool's name as it appears in metrics. Most pools do not need
@@ -265,7 +266,9 @@ fn extract_pools(items: &[Value], labels: &[&str], slots: &str) -> anyhow::Resul
             None if size
                 .is_some_and(|size| size.is_null() || size.as_i64().is_some_and(i64::is_negative)) =>
             {
-                DiscoveredState::Unfit("not added, because it has no limit; set a concurrency limit for it in the engine")
+                DiscoveredState::Unfit(
+                    "not added, because it has no limit; set a concurrency limit for it in the engine",
+                )
             }
             None => DiscoveredState::Unfit(
                 "not added, because its size is missing or not a whole number up to 4294967295",
@@ -337,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn an_item_with_an_unusable_value_stays_in_the_list_so_that_it_is_not_removed() {
+    fn a_resource_with_an_unusable_value_is_still_listed_so_its_target_is_kept() {
         for size in [json!({}), json!({"slots": "many"}), json!({"slots": 1.5}), json!({"slots": u64::MAX})] {
             let items = [json!({"name": "bad", "spec": size}), json!({"name": "good", "spec": {"slots": 2}})];
             let found = Vec::from_iter(

@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_values_are_usage_errors() {
+    fn invalid_actuator_flags_are_usage_errors() {
         for wrong in [
             "--actuator magic --slots 3",
             "--actuator worker-pool --slots -1",

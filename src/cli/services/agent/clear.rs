@@ -61,8 +61,10 @@ pub(super) fn run(arguments: &AgentClearArgs, output: CliOutput) -> Result<ExitC
     let check = |kept: Option<&Equivocation>| {
         let found = match kept.map(Equivocation::digest) {
             Some(kept) if kept == *contradiction => return Ok(()),
-            Some(kept) => format!("it stopped because of a different contradiction (pair of conflicting signed documents), \
-                 {kept}"),
+            Some(kept) => format!(
+                "it stopped because of a different contradiction (pair of conflicting signed documents), \
+                 {kept}"
+            ),
             None => "the agent is not halted, so there is nothing to clear".to_owned(),
         };
         Err(Failure::refused(anyhow::anyhow!(
@@ -129,7 +131,7 @@ mod tests {
     use quorate_types::Digest;
 
     #[test]
-    fn only_the_contradiction_that_is_named_is_cleared() {
+    fn conflicting_documents_are_cleared_only_if_their_digest_is_given() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let (root, state_dir) = (directory.path().join("root.json"), directory.path().join("state"));
         std::fs::write(&root, verified_root().envelope().to_json()).expect("the directory is writable");

@@ -215,7 +215,7 @@ mod tests {
         for (bind, unbind, pattern, reported) in [
             (Some(raw), None, "pool/*", "1000 targets matches pool/*"),
             (Some(raw), Some(Digest::ZERO), "*", "is bound to any"),
-            (None, Some(old), "*", "the only key of dag/"),
+            (None, Some(old), "*", "the only agent key of dag/"),
         ] {
             let error = requests(bind, unbind, pattern, Rules::Two).expect_err(reported);
             assert!(error.to_string().contains(reported), "{error}");

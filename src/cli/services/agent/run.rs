@@ -209,7 +209,8 @@ impl AgentRunArgs {
     /// Resolves the agent's settings. Flags take precedence over the configuration file.
     fn settings(&self, file: &AgentFile) -> Result<FleetSettings, Failure> {
         let path = |flag: &Option<PathBuf>, key: &Option<PathBuf>, names: &str| {
-            let missing = || Failure::configuration(anyhow::anyhow!("give {names} in the agent's config file"));
+            let missing =
+                || Failure::configuration(anyhow::anyhow!("give {names} in the agent's config file"));
             flag.as_ref().or(key.as_ref()).cloned().ok_or_else(missing)
         };
         let root = read_root(&path(&self.root, &file.root_file, "--root, or `root_file`")?)?;

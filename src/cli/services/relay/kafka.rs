@@ -65,7 +65,7 @@ impl KafkaFlags {
             rewind: Millis::from_secs(self.kafka_rewind.into()),
         };
         let topic = Topic::new(settings, &properties.unwrap_or_default()).map_err(Failure::configuration)?;
-        relay.read(topic).map_err(Failure::failed)
+        relay.start_reading_topic(topic).map_err(Failure::failed)
     }
 
     #[cfg(not(feature = "kafka"))]

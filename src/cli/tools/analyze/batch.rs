@@ -71,7 +71,8 @@ pub(super) fn run(
         }
     }
     if wrong > 0 {
-        let what = format!("{wrong} of {} recordings could not be analyzed; see the reasons above", jobs.len());
+        let what =
+            format!("{wrong} of {} recordings could not be analyzed; see the reasons above", jobs.len());
         return Err(Failure::failed(anyhow::anyhow!(what)));
     }
     Ok(ExitCode::Done)

@@ -42,7 +42,7 @@ pub(super) fn read(
         let value = row.number(column)?.map(|number| {
             let value = number.parse().ok().and_then(|value: f64| Quantity::from_f64(value).ok());
             value.ok_or_else(|| {
-                row.refuse(Some(column), format!("{number} is outside the range -1e29 to 1e29"))
+                row.build_error(Some(column), format!("{number} is outside the range -1e29 to 1e29"))
             })
         });
         let sample = value.transpose()?.map(|value| SeriesSample { at: newest, value });
@@ -71,7 +71,7 @@ fn value_column(table: &CsvTable<'_>) -> Result<usize, TableError> {
     match (table.column(VALUE_COLUMN), others.as_slice()) {
         (Some(column), _) | (None, &[column]) => Ok(column),
         (None, _) => {
-            let columns = table.names().join(", ");
+            let columns = table.column_names().join(", ");
             let why = format!("the columns are {columns}; rename the column to analyze to `{VALUE_COLUMN}`");
             Err(TableError { line: table.header_line(), column: None, why })
         }
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn the_only_column_beside_the_time_is_the_value() {
+    fn the_only_non_time_column_is_used_as_the_value_column() {
         let values = |file: &str| {
             let mut values = Vec::new();
             read(file.as_bytes(), |_, sample| values.extend(sample.map(|sample| sample.value.to_string())))?;

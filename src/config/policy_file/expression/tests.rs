@@ -87,7 +87,7 @@ fn errors_are_reported_at_their_byte_offset() {
 
 /// Parses expressions of the maximum length, including every kind of nesting that needs no parentheses.
 #[test]
-fn no_text_is_too_deep_for_the_parser() {
+fn deeply_nested_expressions_do_not_overflow_the_parser_stack() {
     let rows = [
         format!("backlog{} > 1", "+1".repeat(990)),
         format!("backlog{} > 1", ".a".repeat(990)),

@@ -34,7 +34,7 @@ found('silent')
 "#;
 
 #[test]
-fn an_expression_uses_its_named_inputs_or_the_indicator_of_the_first_referenced_policy() {
+fn an_expression_reads_its_named_inputs_or_the_series_of_the_first_referenced_policy() {
     let file = PolicyFile::parse("starved.toml", STARVED).expect("it is valid");
     let [silent, starved, both] = file.policies() else { panic!("three policies") };
     let Condition::Expression { expression, others, hold } = &starved.condition else {

@@ -39,7 +39,7 @@ when = { above = 9, until = 1 }
 then = { add_slots = 2, cooldown = "1m", risk = "low" }
 "#;
 
-fn read(text: &str) -> Genesis {
+fn parse_genesis(text: &str) -> Genesis {
     PolicyFile::parse("f", text).expect("it is valid").outline().clone()
 }
 
@@ -51,8 +51,8 @@ fn policy_text_with_dags(count: usize) -> String {
 }
 
 #[test]
-fn rows_take_their_limits_from_formulas_unless_they_override_them() {
-    let genesis = read(POOLS);
+fn target_rows_compute_their_limits_from_formulas_unless_overridden() {
+    let genesis = parse_genesis(POOLS);
     let kinds: Vec<_> = genesis.targets.iter().map(|target| target.kind.clone()).collect();
     let pool = |(initial, min, max)| TargetKind::Pool { initial, min, max, max_step: initial };
     assert_eq!(kinds, [(2, 1, 8), (5, 2, 6), (9, 4, 36), (1, 1, 4)].map(pool));
@@ -66,7 +66,7 @@ fn rows_take_their_limits_from_formulas_unless_they_override_them() {
 }
 
 #[test]
-fn a_fleet_round_trips_through_text_and_bytes_and_is_rejected_under_rules_1() {
+fn a_genesis_with_templates_round_trips_and_is_rejected_under_rules_version_1() {
     let plain = include_str!("../../../../examples/policies/scaling.toml");
     let numbers = POOLS.replace("pool = { min", "number = { unit = 'runs', min").replace("add_slots", "add");
     for text in [
@@ -75,7 +75,7 @@ fn a_fleet_round_trips_through_text_and_bytes_and_is_rejected_under_rules_1() {
         [plain, EXAMPLE, POOLS].concat(),
         policy_text_with_dags(300) + EXAMPLE + POOLS,
     ] {
-        let genesis = read(&text);
+        let genesis = parse_genesis(&text);
         let written = policy_text(&genesis);
         assert!(written.lines().count() < 450, "a DAG takes one line");
         let file = PolicyFile::parse("served", &written).expect(&written);
@@ -146,13 +146,16 @@ fn the_number_of_template_instances_is_limited() {
     let templates: String =
         (0..=MAX_INSTANCES / 500).map(|n| EXAMPLE.replace("keeps", &format!("p{n}"))).collect();
     let error = PolicyFile::parse("f", &(policy_text_with_dags(500) + &templates)).expect_err("too many");
-    assert_eq!(error.message(), "too many instances of policies (`for_each` creates one per target): 20500, but at most 20000 are \
-         allowed");
+    assert_eq!(
+        error.message(),
+        "too many instances of policies (`for_each` creates one per target): 20500, but at most 20000 are \
+         allowed"
+    );
 }
 
 #[test]
 fn warnings_include_target_names_and_counts() {
-    let before = read(&(policy_text_with_dags(10) + EXAMPLE));
+    let before = parse_genesis(&(policy_text_with_dags(10) + EXAMPLE));
     let with = |right, wrong| policy_text_with_dags(10) + &EXAMPLE.replace(right, wrong);
     let rows = [
         (policy_text_with_dags(19) + EXAMPLE, ""),
@@ -162,7 +165,10 @@ fn warnings_include_target_names_and_counts() {
         ),
         (EXAMPLE.to_owned(), "no instances and does nothing: the file has no targets"),
         (with("dag/*", "dags/*"), "airflow/dags/* matches none of the 10 targets (airflow/dag/d0, "),
-        (with("*\" }", "*\", except = ['*'] }"), "`except` excludes all 10 targets that the `for_each` pattern matches"),
+        (
+            with("*\" }", "*\", except = ['*'] }"),
+            "`except` excludes all 10 targets that the `for_each` pattern matches",
+        ),
         (with("*\" }", "*\", except = ['d1', '*/d2'] }"), "match none of its targets: d1;"),
         (
             with("{target.dag_id}", "{dag_id}"),
@@ -175,7 +181,7 @@ fn warnings_include_target_names_and_counts() {
         (with("for_each", "#") + "target = 'airflow/dag/d1'", "nothing fills in its placeholders"),
     ];
     for (text, words) in rows {
-        let reported = CoverageReport::from_genesis(&read(&text), Some(&before)).warnings;
+        let reported = CoverageReport::from_genesis(&parse_genesis(&text), Some(&before)).warnings;
         assert!(
             reported.len() == usize::from(!words.is_empty()) && reported.concat().contains(words),
             "{words}: {reported:?}"
@@ -185,8 +191,10 @@ fn warnings_include_target_names_and_counts() {
 
 #[test]
 fn a_diff_of_many_targets_has_one_line_per_target() {
-    let (few, many) =
-        (read(&(policy_text_with_dags(1) + EXAMPLE)), read(&(policy_text_with_dags(3) + EXAMPLE)));
+    let (few, many) = (
+        parse_genesis(&(policy_text_with_dags(1) + EXAMPLE)),
+        parse_genesis(&(policy_text_with_dags(3) + EXAMPLE)),
+    );
     assert_eq!(
         PolicyDiff::between(&many, &few).to_string(),
         "- 2 targets\n  - airflow/dag/d1\n  - airflow/dag/d2"
@@ -197,10 +205,10 @@ fn a_diff_of_many_targets_has_one_line_per_target() {
 }
 
 #[test]
-fn each_instance_finds_the_readings_of_its_own_series() {
+fn each_template_instance_reads_its_own_series() {
     let stalls =
         EXAMPLE.replace("above = 3, until = 0, over = \"30m\"", "stalls_while.name = '{target.name}'");
-    let genesis = read(
+    let genesis = parse_genesis(
         &[policy_text_with_dags(3), stalls.clone(), POOLS.to_owned(), stalls.replace("keeps", "also")]
             .concat(),
     );
@@ -211,13 +219,13 @@ fn each_instance_finds_the_readings_of_its_own_series() {
     let readings: Vec<IndicatorReading> = genesis.indicators().map(of).collect();
     for (index, policy) in genesis.policies.iter().enumerate() {
         let own = std::iter::once(&policy.indicator).chain(policy.condition.additional_indicators());
-        assert_eq!(genesis.readings_of(index, &readings), own.map(of).collect::<Vec<_>>());
+        assert_eq!(genesis.readings_for_policy(index, &readings), own.map(of).collect::<Vec<_>>());
     }
     assert_eq!(genesis.policies[1].selectors()[1].name, "d1");
 }
 
 #[test]
-fn only_a_change_of_targets_under_rules_2_may_be_larger_than_other_documents() {
+fn only_target_changes_under_rules_version_2_may_exceed_the_usual_size_limit() {
     let change = |targets: &[Target], policies: &[Policy]| OperatorRequest {
         v: 1,
         cluster: Digest::ZERO,
@@ -232,7 +240,7 @@ fn only_a_change_of_targets_under_rules_2_may_be_larger_than_other_documents() {
             times: None,
         },
     };
-    let genesis = read(&(policy_text_with_dags(1000) + EXAMPLE));
+    let genesis = parse_genesis(&(policy_text_with_dags(1000) + EXAMPLE));
     let (targets, policies) = (change(&genesis.targets, &[]), change(&[], &genesis.policies[..256]));
     for (rules, request, is_taken) in
         [(Rules::Two, &targets, true), (Rules::One, &targets, false), (Rules::Two, &policies, false)]

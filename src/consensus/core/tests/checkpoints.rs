@@ -15,18 +15,18 @@ use quorate_types::{Digest, Height, Millis, ReplicaIndex, View};
 /// The height of the first checkpoint, which equals the checkpoint interval in these tests.
 const HEIGHT: Height = Height::new(2);
 
-fn state(text: &str) -> SnapshotId {
+fn snapshot_id_of(text: &str) -> SnapshotId {
     StateSnapshot::from_bytes(text.as_bytes()).expect("the size is within the limit").id()
 }
 
 /// Returns the input with which an application reports its state at `height`. The application has never
 /// loaded a checkpoint.
 fn state_report_at(height: Height, text: &str) -> Input {
-    Input::StateAt { height, snapshot: state(text), installed: Height::ZERO }
+    Input::StateAt { height, snapshot: snapshot_id_of(text), installed: Height::ZERO }
 }
 
 /// Returns four replicas that have committed past the first checkpoint height.
-fn cluster() -> InMemoryCoreCluster {
+fn cluster_past_first_checkpoint() -> InMemoryCoreCluster {
     let mut cluster = InMemoryCoreCluster::new(4);
     for number in 0..4 {
         cluster
@@ -58,7 +58,7 @@ fn checkpoint_votes<'a>(cluster: &'a InMemoryCoreCluster, index: usize) -> Vec<&
 
 #[test]
 fn a_state_reported_by_a_quorum_becomes_a_stable_checkpoint_at_each_signer() {
-    let mut cluster = cluster();
+    let mut cluster = cluster_past_first_checkpoint();
     for index in 0..3 {
         assert!(cluster.stable.iter().all(Vec::is_empty), "no quorum has reported the state yet");
         report_state(&mut cluster, index, "state");
@@ -66,7 +66,7 @@ fn a_state_reported_by_a_quorum_becomes_a_stable_checkpoint_at_each_signer() {
     }
     for index in 0..3 {
         let [stable] = cluster.stable[index].as_slice() else { panic!("replica {index}") };
-        assert_eq!((stable.height(), stable.checkpoint().state), (HEIGHT, state("state")));
+        assert_eq!((stable.height(), stable.checkpoint().state), (HEIGHT, snapshot_id_of("state")));
         assert_eq!(stable.checkpoint().block, cluster.commits[index][1]);
         assert!(stable.clone().verify(&committee(4)).is_ok());
     }
@@ -77,14 +77,14 @@ fn a_state_reported_by_a_quorum_becomes_a_stable_checkpoint_at_each_signer() {
 
 #[test]
 fn a_replica_whose_state_differs_from_the_certified_one_has_diverged() {
-    let mut cluster = cluster();
+    let mut cluster = cluster_past_first_checkpoint();
     for index in 0..4 {
         report_state(&mut cluster, index, if index == 2 { "other" } else { "state" });
     }
     cluster.deliver_all();
     assert!(cluster.stable[2].is_empty());
     let [certified] = cluster.diverged[2].as_slice() else { panic!("{:?}", cluster.diverged) };
-    assert_eq!(certified.checkpoint().state, state("state"));
+    assert_eq!(certified.checkpoint().state, snapshot_id_of("state"));
     assert!([0, 1, 3].iter().all(|index| cluster.diverged[*index].is_empty()));
     cluster.handle_input(2, Input::Submit(command("after"))).expect("the command queue has capacity");
     cluster.deliver_all();
@@ -96,7 +96,7 @@ fn a_replica_whose_state_differs_from_the_certified_one_has_diverged() {
 
 #[test]
 fn no_state_is_certified_when_the_replicas_split_evenly() {
-    let mut cluster = cluster();
+    let mut cluster = cluster_past_first_checkpoint();
     for (index, text) in [(0, "state"), (1, "state"), (2, "other"), (3, "other")] {
         report_state(&mut cluster, index, text);
     }
@@ -106,7 +106,7 @@ fn no_state_is_certified_when_the_replicas_split_evenly() {
 
 #[test]
 fn a_checkpoint_vote_is_persisted_before_it_is_sent_and_is_signed_only_once() {
-    let mut cluster = cluster();
+    let mut cluster = cluster_past_first_checkpoint();
     let input = |text| state_report_at(HEIGHT, text);
     cluster.cores[0].handle(Millis::ZERO, input("state")).expect("the input is accepted");
     let first = cluster.cores[0].poll_output();
@@ -125,7 +125,7 @@ fn a_checkpoint_vote_is_persisted_before_it_is_sent_and_is_signed_only_once() {
 
 #[test]
 fn a_state_at_a_height_without_a_checkpoint_is_not_signed() {
-    let mut cluster = cluster();
+    let mut cluster = cluster_past_first_checkpoint();
     let committed = cluster.cores[0].committed_height();
     for height in [Height::ZERO, Height::new(1), Height::new(3), Height::new(committed.number() + 2)] {
         cluster.handle_input(0, state_report_at(height, "state")).expect("the input is accepted");
@@ -135,7 +135,7 @@ fn a_state_at_a_height_without_a_checkpoint_is_not_signed() {
 
 #[test]
 fn a_peer_that_connects_later_is_sent_the_newest_checkpoint_and_checkpoint_votes() {
-    let mut cluster = cluster();
+    let mut cluster = cluster_past_first_checkpoint();
     cluster.disconnected = vec![3];
     for index in 0..3 {
         report_state(&mut cluster, index, "state");
@@ -154,15 +154,19 @@ fn a_peer_that_connects_later_is_sent_the_newest_checkpoint_and_checkpoint_votes
 }
 
 fn signed_checkpoint_vote(index: u16, text: &str) -> CheckpointVote {
-    let checkpoint =
-        Checkpoint { height: HEIGHT, view: View::new(2), block: Digest::of(b"block"), state: state(text) };
+    let checkpoint = Checkpoint {
+        height: HEIGHT,
+        view: View::new(2),
+        block: Digest::of(b"block"),
+        state: snapshot_id_of(text),
+    };
     let signature = key(index).sign(&checkpoint_statement(&committee(4), &checkpoint));
     CheckpointVote { checkpoint, voter: ReplicaIndex::new(index), signature }
 }
 
 #[test]
 fn conflicting_and_forged_checkpoint_votes_are_rejected() {
-    let mut cluster = cluster();
+    let mut cluster = cluster_past_first_checkpoint();
     let from = ReplicaIndex::new(1);
     let mut give =
         |vote| cluster.handle_input(0, Input::Message { from, message: Message::CheckpointVote(vote) });
@@ -182,7 +186,7 @@ fn conflicting_and_forged_checkpoint_votes_are_rejected() {
 
 #[test]
 fn a_replica_stops_signing_when_its_own_checkpoint_vote_is_missing_from_its_journal() {
-    let mut cluster = cluster();
+    let mut cluster = cluster_past_first_checkpoint();
     let message = Message::CheckpointVote(signed_checkpoint_vote(0, "state"));
     cluster
         .handle_input(0, Input::Message { from: ReplicaIndex::new(1), message })
@@ -227,7 +231,7 @@ fn lost_checkpoint_votes_are_resent_until_there_is_a_certificate() {
     // Either all votes are lost, or only those of and to replica 3. In that case its peers send it the
     // certificate.
     for everybody in [true, false] {
-        let mut cluster = cluster();
+        let mut cluster = cluster_past_first_checkpoint();
         cluster.disconnected = if everybody { vec![0, 1, 2, 3] } else { vec![3] };
         for index in 0..4 {
             report_state(&mut cluster, index, "state");
@@ -254,8 +258,8 @@ fn lost_checkpoint_votes_are_resent_until_there_is_a_certificate() {
 }
 
 #[test]
-fn a_checkpoint_vote_unsent_at_a_crash_is_sent_before_any_higher_one() {
-    let mut cluster = cluster();
+fn a_checkpoint_vote_left_unsent_by_a_crash_is_sent_before_votes_for_later_heights() {
+    let mut cluster = cluster_past_first_checkpoint();
     report_state(&mut cluster, 0, "state");
     cluster.in_flight.clear();
     cluster.restart(0);
@@ -270,7 +274,7 @@ fn a_checkpoint_vote_unsent_at_a_crash_is_sent_before_any_higher_one() {
 
 #[test]
 fn a_checkpoint_vote_is_resent_a_limited_number_of_times() {
-    let mut cluster = cluster();
+    let mut cluster = cluster_past_first_checkpoint();
     report_state(&mut cluster, 3, "state");
     cluster.deliver_all();
     let mut sent = 0;
@@ -287,7 +291,7 @@ fn a_checkpoint_vote_is_resent_a_limited_number_of_times() {
 
 #[test]
 fn a_late_vote_for_a_stable_checkpoint_is_answered_only_when_repeated() {
-    let mut cluster = cluster();
+    let mut cluster = cluster_past_first_checkpoint();
     for index in 0..3 {
         report_state(&mut cluster, index, "state");
     }
@@ -318,7 +322,7 @@ fn a_late_vote_for_a_stable_checkpoint_is_answered_only_when_repeated() {
 
 #[test]
 fn a_diverged_replica_whose_state_matches_again_must_reload_that_checkpoint() {
-    let mut cluster = cluster();
+    let mut cluster = cluster_past_first_checkpoint();
     for number in 4..12 {
         cluster
             .handle_input(number % 4, Input::Submit(command(&number.to_string())))
@@ -331,7 +335,7 @@ fn a_diverged_replica_whose_state_matches_again_must_reload_that_checkpoint() {
                 installed: u64| {
         for index in 0..4 {
             let installed = Height::new(if index == 2 { installed } else { 0 });
-            let snapshot = state(text(index));
+            let snapshot = snapshot_id_of(text(index));
             let input = Input::StateAt { height: Height::new(height), snapshot, installed };
             cluster.handle_input(index, input).expect("the input is accepted");
         }
@@ -367,7 +371,7 @@ fn count_certified_checkpoints(interval: u64, behind: u64) -> usize {
                 continue;
             }
             let (view, block) = (View::new(height.number()), Digest::ZERO);
-            let checkpoint = Checkpoint { height, view, block, state: state("equal") };
+            let checkpoint = Checkpoint { height, view, block, state: snapshot_id_of("equal") };
             let signature = key(voter).sign(&checkpoint_statement(&committee(4), &checkpoint));
             let vote = CheckpointVote { checkpoint, voter: ReplicaIndex::new(voter), signature };
             if here.is_new_vote(&vote) {
@@ -402,15 +406,16 @@ fn two_checkpoint_intervals_must_exceed_the_lag_of_a_slow_application() {
 /// only in those segments must be persisted again before it is used.
 #[test]
 fn a_block_missing_from_the_newest_checkpoint_record_is_persisted_again() {
-    let mut cluster = cluster();
+    let mut cluster = cluster_past_first_checkpoint();
     (0..4).for_each(|index| report_state(&mut cluster, index, "state"));
     cluster.deliver_all();
     let mut recovery = crate::CoreRecovery::new(super::config(4, 0));
     recovery
         .replay_record(ConsensusRecord::Block(std::sync::Arc::clone(&cluster.committed[0][2].block)))
         .expect("any block may be stored");
-    let safety =
-        crate::machine::Agreement::restate(crate::CoreRecovery::new(super::config(4, 0)).finish().hotstuff());
+    let safety = crate::machine::Agreement::safety_state_to_store(
+        crate::CoreRecovery::new(super::config(4, 0)).finish().hotstuff(),
+    );
     let base = crate::storage::checkpoint_record::RecoveredCheckpointRecord {
         checkpoint: cluster.stable[0][0].clone(),
         blocks: Vec::new(),

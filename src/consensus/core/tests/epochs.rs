@@ -10,7 +10,7 @@ use crate::{
 };
 use quorate_types::{Committee, Digest, Epoch, EpochOrigin, Height, ReplicaIndex};
 
-fn core_of(committee: &Arc<Committee>, index: u16) -> Core {
+fn new_replica_core(committee: &Arc<Committee>, index: u16) -> Core {
     let (committee, me) = (Arc::clone(committee), ReplicaIndex::new(index));
     let config =
         Config { committee, me, key: key(index), times: ViewTimes::default(), checkpoint_interval: 2 };
@@ -58,7 +58,7 @@ fn the_application_ends_an_epoch_and_heights_continue_with_the_next_committee() 
     let (_, origin) = cluster_at_epoch_end(&state);
     let committee = next_committee(5, origin);
     let mut cluster =
-        InMemoryCoreCluster::from_cores((0..5).map(|index| core_of(&committee, index)).collect());
+        InMemoryCoreCluster::from_cores((0..5).map(|index| new_replica_core(&committee, index)).collect());
     cluster.served_snapshot = Some(state.clone());
     for index in 0..4 {
         cluster.handle_input(index, Input::Begin(state.clone())).expect("the input is accepted");
@@ -84,7 +84,7 @@ fn certificates_of_one_epoch_are_invalid_in_another() {
     let state = StateSnapshot::from_bytes(b"state").expect("the size is within the limit");
     let (old, origin) = cluster_at_epoch_end(&state);
     let committee = next_committee(4, origin);
-    let mut core = core_of(&committee, 0);
+    let mut core = new_replica_core(&committee, 0);
     let from = ReplicaIndex::new(1);
     let certificates = old.cores[1].high_qc().get().clone();
     let message = Message::Certificates(crate::Certificates { high_qc: certificates, high_tc: None });
@@ -110,7 +110,7 @@ fn certificates_of_one_epoch_are_invalid_in_another() {
 fn a_replica_starts_an_epoch_only_from_the_certified_state() {
     let state = StateSnapshot::from_bytes(b"state").expect("the size is within the limit");
     let (_, origin) = cluster_at_epoch_end(&state);
-    let mut core = core_of(&next_committee(4, origin), 0);
+    let mut core = new_replica_core(&next_committee(4, origin), 0);
     let other = StateSnapshot::from_bytes(b"other").expect("the size is within the limit");
     core.handle(quorate_types::Millis::ZERO, Input::Begin(other)).expect("a wrong initial state is ignored");
     assert_eq!(core.installed_height(), Height::ZERO);
@@ -161,7 +161,7 @@ fn a_replica_that_closes_an_epoch_signs_its_last_height_and_nothing_more() {
     assert!(cluster.cores[3].signed_view() <= closing.qc.view.next());
 
     // A replica that has lost its journal has no record of what it signed, so it cannot close the epoch.
-    let mut lost = core_of(&committee, 1);
+    let mut lost = new_replica_core(&committee, 1);
     let high_qc = cluster.cores[0].high_qc().get().clone();
     let message = Message::Certificates(crate::Certificates { high_qc, high_tc: None });
     lost.handle(cluster.now, Input::Message { from: ReplicaIndex::new(0), message })
@@ -170,7 +170,7 @@ fn a_replica_that_closes_an_epoch_signs_its_last_height_and_nothing_more() {
 }
 
 #[test]
-fn an_epoch_ends_only_after_a_remaining_replica_has_the_state() {
+fn an_epoch_ends_only_after_a_member_of_the_next_committee_has_the_final_state() {
     let mut cluster = InMemoryCoreCluster::new(4);
     cluster.handle_input(0, Input::Submit(command("last"))).expect("the command queue has capacity");
     cluster.deliver_all();

@@ -123,7 +123,7 @@ fn a_second_proposal_for_a_view_is_evidence() {
 }
 
 #[test]
-fn a_second_timeout_with_another_certificate_is_evidence() {
+fn a_second_timeout_for_a_view_with_a_different_certificate_is_evidence() {
     let mut cluster = InMemoryCoreCluster::new(4);
     let committee = committee(4);
     let genesis = QuorumCertificate::genesis(&committee);

@@ -47,7 +47,7 @@ fn cluster_after_silent_leader() -> InMemoryCoreCluster {
 /// Tests which messages clear the "silent" status of a leader that failed to propose in its turn (rule
 /// HS-P5).
 #[test]
-fn a_leader_stays_silent_until_a_proposal_or_certificate_of_its_current_view_arrives() {
+fn a_leader_counts_as_silent_until_a_proposal_or_certificate_for_the_current_view_arrives() {
     let certified = |view| {
         let high_qc = certificate(4, &proposal_in(view).block);
         Message::Certificates(Certificates { high_qc, high_tc: None })

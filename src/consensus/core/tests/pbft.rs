@@ -7,7 +7,7 @@ use crate::{
 
 const PRIMARY: u16 = 1;
 
-fn cluster() -> InMemoryCoreCluster {
+fn pbft_cluster() -> InMemoryCoreCluster {
     InMemoryCoreCluster::with_protocol(Protocol::Pbft, 4)
 }
 
@@ -32,7 +32,7 @@ fn proposals(cluster: &InMemoryCoreCluster) -> Vec<PrePrepare> {
 /// Tests the primary's pipeline (rule PBFT-N1).
 #[test]
 fn the_primary_pipelines_proposals_up_to_the_high_watermark() {
-    let mut cluster = cluster();
+    let mut cluster = pbft_cluster();
     for number in 0..2 * PBFT_WINDOW {
         cluster
             .handle_input(PRIMARY, Input::Submit(command(&number.to_string())))
@@ -94,14 +94,14 @@ fn a_block_decided_at_one_replica_is_also_decided_in_the_next_view() {
 /// Tests equivocation by the primary (rules PBFT-N2 and CONS-Y1).
 #[test]
 fn a_second_proposal_for_a_slot_is_rejected_and_produces_evidence() {
-    let mut cluster = cluster();
+    let mut cluster = pbft_cluster();
     cluster.handle_input(PRIMARY, Input::Submit(command("one"))).expect("the command queue has capacity");
     let first = proposals(&cluster).remove(0);
     cluster.in_flight.clear();
     let payload = crate::Payload::new(vec![command("other")]);
     let link = first.block.justify().clone();
     let block = Arc::new(Block::new(first.block.view(), ReplicaIndex::new(PRIMARY), link, payload));
-    let output = statement(
+    let output = bytes_to_sign(
         &committee_with_protocol(Protocol::Pbft, 4),
         StatementKind::Prepare,
         &(block.view(), block.height(), block.id()),
@@ -121,7 +121,7 @@ fn a_second_proposal_for_a_slot_is_rejected_and_produces_evidence() {
 /// Tests recovery after a restart (rule PBFT-R1).
 #[test]
 fn a_restarted_replica_resends_its_vote_instead_of_signing_another() {
-    let mut cluster = cluster();
+    let mut cluster = pbft_cluster();
     cluster.disconnected = vec![2, 3];
     cluster.handle_input(PRIMARY, Input::Submit(command("one"))).expect("the command queue has capacity");
     cluster.deliver_all();
@@ -150,7 +150,7 @@ fn messages_of_another_protocol_are_refused() {
         .find(|(.., message)| is_proposal(message))
         .expect("the leader has sent a proposal");
     let message = proposal.2.clone();
-    let mut cluster = cluster();
+    let mut cluster = pbft_cluster();
     let from = ReplicaIndex::new(PRIMARY);
     assert_eq!(cluster.handle_input(0, Input::Message { from, message }), Err(InputRejection::OtherProtocol));
     cluster.handle_input(PRIMARY, Input::Submit(command("one"))).expect("the command queue has capacity");
@@ -163,7 +163,7 @@ fn view_change(sender: u16, view: u64, prepared: Option<PreparedBlock>) -> PbftM
     let committee = committee_with_protocol(Protocol::Pbft, 4);
     let (view, decided) = (View::new(view), QuorumCertificate::genesis(&committee));
     let body = (view, Digest::of_value(&(&decided, &prepared)));
-    let signature = key(sender).sign(&statement(&committee, StatementKind::ViewChange, &body));
+    let signature = key(sender).sign(&bytes_to_sign(&committee, StatementKind::ViewChange, &body));
     PbftMessage::ViewChange(ViewChange {
         view,
         decided,
@@ -181,11 +181,11 @@ fn a_new_view_omits_a_view_change_whose_block_is_unavailable() {
     let link = QuorumCertificate::genesis(&committee);
     let block = Block::new(View::new(1), ReplicaIndex::new(PRIMARY), link, payload);
     let (view, height, id) = (View::new(1), block.height(), block.id());
-    let output = statement(&committee, StatementKind::Prepare, &(view, height, id));
+    let output = bytes_to_sign(&committee, StatementKind::Prepare, &(view, height, id));
     let signatures = [0, 1, 3].map(|index| (ReplicaIndex::new(index), key(index).sign(&output))).to_vec();
     let certificate = QuorumCertificate { view, height, block: id, signatures };
     let prepared = PreparedBlock { header: block.header(), certificate };
-    let mut cluster = cluster();
+    let mut cluster = pbft_cluster();
     cluster.handle_input(2, pbft_input(0, view_change(0, 2, Some(prepared)))).expect("the message is valid");
     assert!(
         cluster
@@ -210,7 +210,7 @@ fn a_new_view_omits_a_view_change_whose_block_is_unavailable() {
 /// committed height.
 #[test]
 fn blocks_fetched_beyond_the_request_raise_the_highest_certificate() {
-    let mut cluster = cluster();
+    let mut cluster = pbft_cluster();
     cluster.disconnected = vec![3];
     for number in 0..3 {
         cluster
@@ -238,7 +238,7 @@ fn blocks_fetched_beyond_the_request_raise_the_highest_certificate() {
 /// Tests rule PBFT-N4. After a restart, a replica may vote to commit a block that it has not prepared.
 #[test]
 fn a_block_is_stored_before_its_commit_is_signed() {
-    let mut cluster = cluster();
+    let mut cluster = pbft_cluster();
     (0..3).for_each(|number| {
         cluster
             .handle_input(PRIMARY, Input::Submit(command(&number.to_string())))
@@ -292,7 +292,7 @@ fn a_block_is_stored_before_its_commit_is_signed() {
 /// Tests that the block size limit recovers (rule CONS-D3).
 #[test]
 fn a_large_command_is_committed_once_the_network_can_deliver_it() {
-    let mut cluster = cluster();
+    let mut cluster = pbft_cluster();
     cluster
         .handle_input(
             0,
@@ -310,7 +310,7 @@ fn a_large_command_is_committed_once_the_network_can_deliver_it() {
 /// and in each step includes only one in ten of each other submitter's commands.
 #[test]
 fn a_primary_that_throttles_other_submitters_is_replaced() {
-    let mut cluster = cluster();
+    let mut cluster = pbft_cluster();
     let numbered = |submitter: u16, number: u64| command(&format!("{submitter} {number}"));
     for step in 0..50 {
         for submitter in [0, 2, 3] {
@@ -336,7 +336,7 @@ fn a_primary_that_throttles_other_submitters_is_replaced() {
 /// Tests that the fairness check does not blame an honest primary (rule PBFT-V6).
 #[test]
 fn commands_withheld_from_the_primary_cause_no_view_change() {
-    let mut cluster = cluster();
+    let mut cluster = pbft_cluster();
     for step in 0..30 {
         cluster
             .handle_input(3, Input::Submit(command(&format!("hidden {step}"))))
@@ -352,7 +352,7 @@ fn commands_withheld_from_the_primary_cause_no_view_change() {
 }
 
 fn cluster_with_suspicions() -> InMemoryCoreCluster {
-    let mut cluster = cluster();
+    let mut cluster = pbft_cluster();
     cluster.cores.iter_mut().for_each(Core::enable_suspicions);
     cluster
 }
@@ -360,7 +360,7 @@ fn cluster_with_suspicions() -> InMemoryCoreCluster {
 /// Tests that a replica can still vote after it has sent a suspicion, a non-binding request for a later view
 /// (rule PBFT-V7).
 #[test]
-fn a_replica_votes_again_after_its_links_have_paused() {
+fn a_replica_votes_again_after_a_temporary_network_outage() {
     let mut cluster = cluster_with_suspicions();
     for paused in [3, 2] {
         cluster
@@ -383,7 +383,7 @@ fn a_replica_votes_again_after_its_links_have_paused() {
 /// Tests that a certificate of suspicions (non-binding requests for a later view) survives a restart (rule
 /// PBFT-V7).
 #[test]
-fn the_only_replica_with_a_suspicion_certificate_spreads_it_after_a_restart() {
+fn a_restarted_replica_resends_a_certificate_for_a_view_change_that_only_it_holds() {
     let mut cluster = cluster_with_suspicions();
     cluster.handle_input(0, Input::Submit(command("one"))).expect("the command queue has capacity");
     cluster.run_with_message_loss(1_000, |from, to, message| {
@@ -403,7 +403,7 @@ fn the_only_replica_with_a_suspicion_certificate_spreads_it_after_a_restart() {
 
 /// Tests the validation of suspicions, which are non-binding requests for a later view (rule PBFT-V7).
 #[test]
-fn forged_or_too_few_suspicions_cause_no_view_change() {
+fn forged_or_too_few_requests_for_a_later_view_cause_no_view_change() {
     let (mut cluster, view) = (cluster_with_suspicions(), View::new(2));
     let bytes =
         crate::voting::certificate::suspicion_bytes(&committee_with_protocol(Protocol::Pbft, 4), view);

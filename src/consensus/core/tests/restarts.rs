@@ -35,7 +35,7 @@ fn a_replica_stops_signing_when_its_own_vote_is_missing_from_its_journal() {
     };
     assert!(!cluster.journals[0].iter().any(signed), "the replica signs nothing while the others continue");
     assert_eq!(cluster.commits[1], cluster.commits[2]);
-    let ProtocolSafetyState::HotStuff(restated) = cluster.cores[0].hotstuff().restate() else {
+    let ProtocolSafetyState::HotStuff(restated) = cluster.cores[0].hotstuff().safety_state_to_store() else {
         panic!("expected HotStuff safety state")
     };
     assert!(restated.forgotten.is_some(), "a checkpoint record also stores the lost-journal marker");

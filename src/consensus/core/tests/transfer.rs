@@ -22,7 +22,7 @@ fn cluster_with_late_replica() -> (InMemoryCoreCluster, Height) {
     cluster.disconnected = vec![LATE_REPLICA];
     let mut number = 0;
     while cluster.cores[0].committed_height().number() <= 2 * COMMITTED_BLOCKS_IN_MEMORY as u64 {
-        commit(&mut cluster, number);
+        commit_command(&mut cluster, number);
         number += 1;
     }
     let newest = cluster.cores[..3]
@@ -52,7 +52,7 @@ fn state_report(
     Input::StateAt { height, snapshot: snapshot.id(), installed }
 }
 
-fn commit(cluster: &mut InMemoryCoreCluster, number: u64) {
+fn commit_command(cluster: &mut InMemoryCoreCluster, number: u64) {
     cluster
         .handle_input(0, Input::Submit(command(&format!("command {number}"))))
         .expect("the command queue has capacity");
@@ -62,7 +62,7 @@ fn commit(cluster: &mut InMemoryCoreCluster, number: u64) {
     }
 }
 
-fn connect_and_wait(cluster: &mut InMemoryCoreCluster) {
+fn connect_late_replica_and_wait(cluster: &mut InMemoryCoreCluster) {
     cluster.disconnected.clear();
     for index in 0..3 {
         cluster
@@ -82,10 +82,10 @@ fn connect_and_wait(cluster: &mut InMemoryCoreCluster) {
 #[test]
 fn a_replica_that_joins_after_blocks_were_pruned_continues_from_the_checkpoint() {
     let (mut cluster, height) = cluster_with_late_replica();
-    connect_and_wait(&mut cluster);
+    connect_late_replica_and_wait(&mut cluster);
     assert_eq!(cluster.installed[usize::from(LATE_REPLICA)], [height]);
     assert_eq!(cluster.cores[usize::from(LATE_REPLICA)].transfer_progress(), None);
-    commit(&mut cluster, 1_000_000);
+    commit_command(&mut cluster, 1_000_000);
     let tip = cluster.commits[0].last().copied();
     assert_eq!(
         cluster.commits[usize::from(LATE_REPLICA)].last().copied(),
@@ -116,7 +116,7 @@ fn chunk_responses_to_a_peer_are_limited_to_its_burst_allowance() {
 }
 
 #[test]
-fn a_gone_response_from_a_single_peer_starts_no_transfer() {
+fn one_peer_reporting_pruned_blocks_starts_no_state_transfer() {
     let (mut cluster, _) = cluster_with_late_replica();
     let stable = cluster.stable[0][0].clone();
     cluster.disconnected.clear();
@@ -135,7 +135,7 @@ fn a_gone_response_from_a_single_peer_starts_no_transfer() {
             } else if let (LATE_REPLICA, Message::BlockRequest(request)) = (from.as_u16(), message) {
                 asked += 1;
                 let from = ReplicaIndex::new(0);
-                let gone = gone_response(CatchUpRequest::Blocks(request), &stable);
+                let gone = pruned_data_response(CatchUpRequest::Blocks(request), &stable);
                 let taken = cluster.handle_input(LATE_REPLICA, Input::Message { from, message: gone });
                 assert!(matches!(taken, Ok(()) | Err(InputRejection::Unsolicited)), "{taken:?}");
             }
@@ -147,12 +147,12 @@ fn a_gone_response_from_a_single_peer_starts_no_transfer() {
     assert_eq!(cluster.cores[usize::from(LATE_REPLICA)].transfer_progress(), None);
 }
 
-fn gone_response(asked: CatchUpRequest, checkpoint: &StableCheckpoint) -> Message {
+fn pruned_data_response(asked: CatchUpRequest, checkpoint: &StableCheckpoint) -> Message {
     Message::Gone(GoneResponse { asked, checkpoint: checkpoint.clone() })
 }
 
 #[test]
-fn a_gone_response_must_match_the_outstanding_request() {
+fn a_response_that_reports_pruned_data_must_match_the_outstanding_request() {
     let (mut cluster, height) = cluster_with_late_replica();
     let stable = cluster.stable[0][0].clone();
     cluster.disconnected.clear();
@@ -173,7 +173,7 @@ fn a_gone_response_must_match_the_outstanding_request() {
                 for wrong in [CatchUpRequest::Chunks(chunks), CatchUpRequest::Blocks(other)] {
                     let taken = cluster.handle_input(
                         LATE_REPLICA,
-                        Input::Message { from: to, message: gone_response(wrong, &stable) },
+                        Input::Message { from: to, message: pruned_data_response(wrong, &stable) },
                     );
                     assert_eq!(taken, Err(InputRejection::Unsolicited), "{wrong:?}");
                 }
@@ -203,7 +203,7 @@ fn a_checkpoint_signed_by_less_than_a_quorum_starts_no_transfer() {
                     .handle_input(LATE_REPLICA, Input::Message { from, message })
                     .expect("an honest message is accepted");
             } else if let (LATE_REPLICA, Message::BlockRequest(request)) = (from.as_u16(), message) {
-                let gone = gone_response(CatchUpRequest::Blocks(request), &forged);
+                let gone = pruned_data_response(CatchUpRequest::Blocks(request), &forged);
                 let taken = cluster.handle_input(LATE_REPLICA, Input::Message { from: to, message: gone });
                 assert!(matches!(taken, Err(InputRejection::Certificate(_))), "{taken:?}");
                 refused += 1;
@@ -234,7 +234,7 @@ fn an_uncertified_newer_checkpoint_does_not_replace_the_transfer_target() {
     for _ in 0..20 {
         while let Some((from, to, message)) = cluster.in_flight.pop_front() {
             if let (LATE_REPLICA, Message::ChunkRequest(request)) = (from.as_u16(), &message) {
-                let gone = gone_response(CatchUpRequest::Chunks(*request), &forged);
+                let gone = pruned_data_response(CatchUpRequest::Chunks(*request), &forged);
                 let taken = cluster.handle_input(LATE_REPLICA, Input::Message { from: to, message: gone });
                 assert!(matches!(taken, Err(InputRejection::Certificate(_))), "{taken:?}");
                 refused += 1;
@@ -259,10 +259,10 @@ fn a_diverged_replica_downloads_the_certified_state_and_keeps_its_block_tree() {
     cluster.handle_input(2, wrong).expect("the input is accepted");
     assert!(cluster.installed.iter().all(Vec::is_empty), "a state reported for an old height is ignored");
     let next = Height::new(height.number() + 2);
-    connect_and_wait(&mut cluster);
+    connect_late_replica_and_wait(&mut cluster);
     assert_eq!(cluster.installed[usize::from(LATE_REPLICA)], [height]);
     for number in 0..4 {
-        commit(&mut cluster, 1_000_000 + number);
+        commit_command(&mut cluster, 1_000_000 + number);
     }
     let (before, commits) = (cluster.cores[2].committed_height(), cluster.commits[2].len());
     let right =
@@ -274,7 +274,7 @@ fn a_diverged_replica_downloads_the_certified_state_and_keeps_its_block_tree() {
         cluster.handle_input(index, state).expect("the input is accepted");
         cluster.deliver_all();
     }
-    connect_and_wait(&mut cluster);
+    connect_late_replica_and_wait(&mut cluster);
     assert_eq!((cluster.diverged[2].len(), &cluster.installed[2]), (1, &vec![next]));
     assert_eq!((cluster.cores[2].committed_height(), cluster.commits[2].len()), (before, commits));
     let stable = cluster.cores[2].stable_checkpoint().map(StableCheckpoint::height);
@@ -310,10 +310,10 @@ fn after_a_reload_the_application_may_report_later_states_again() {
 #[test]
 fn a_state_reported_before_the_installed_checkpoint_was_loaded_is_not_signed() {
     let (mut cluster, height) = cluster_with_late_replica();
-    connect_and_wait(&mut cluster);
+    connect_late_replica_and_wait(&mut cluster);
     assert_eq!(cluster.installed[usize::from(LATE_REPLICA)], [height]);
     for number in 0..4 {
-        commit(&mut cluster, 1_000_000 + number);
+        commit_command(&mut cluster, 1_000_000 + number);
     }
     let next = Height::new(height.number() + 2);
     let signed = |cluster: &InMemoryCoreCluster| {
@@ -333,7 +333,7 @@ fn a_state_reported_before_the_installed_checkpoint_was_loaded_is_not_signed() {
 #[test]
 fn a_command_committed_below_the_installed_checkpoint_does_not_stay_pending() {
     let (mut cluster, _) = cluster_with_late_replica();
-    connect_and_wait(&mut cluster);
+    connect_late_replica_and_wait(&mut cluster);
     // A late duplicate of a command that was ordered long ago. Only this replica has no record of it.
     cluster
         .handle_input(LATE_REPLICA, Input::Submit(command("command 0")))

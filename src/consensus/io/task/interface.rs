@@ -15,11 +15,11 @@ use quorate_types::{ConductCounts, Evidence, Height, ReplicaIndex, View};
 
 /// The capacity of the channel for requests to the consensus task: large enough for a burst from a client,
 /// and small enough to apply backpressure early.
-const REQUEST_QUEUE: usize = 1_024;
+const REQUEST_QUEUE_CAPACITY: usize = 1_024;
 
 /// The capacity of the channel for events to the application. The consensus task keeps further events in a
 /// backlog, and stops reading peer messages when that backlog is full (rule CONS-L1).
-const EVENT_QUEUE: usize = 8;
+const EVENT_QUEUE_CAPACITY: usize = 8;
 
 /// A request from the application to the consensus task.
 #[derive(Debug)]
@@ -216,8 +216,8 @@ pub struct TaskChannels {
 /// Creates the channels between the task and the application.
 #[must_use]
 pub fn channels() -> (ConsensusHandles, TaskChannels) {
-    let (request_sender, requests) = mpsc::channel(REQUEST_QUEUE);
-    let (events, event_receiver) = mpsc::channel(EVENT_QUEUE);
+    let (request_sender, requests) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
+    let (events, event_receiver) = mpsc::channel(EVENT_QUEUE_CAPACITY);
     let (status, status_receiver) = watch::channel(ConsensusStatus::default());
     let handles =
         ConsensusHandles { requests: request_sender, events: event_receiver, status: status_receiver };

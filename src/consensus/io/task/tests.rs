@@ -37,7 +37,7 @@ fn config() -> Config {
     }
 }
 
-async fn task(directory: &Path) -> (ConsensusTask<FileDisk>, PeerLinks, LinkInbox) {
+async fn open_consensus_task(directory: &Path) -> (ConsensusTask<FileDisk>, PeerLinks, LinkInbox) {
     let opened = open(config(), directory, Salt::new([7; SALT_BYTES])).expect("the directory is empty");
     let (OpenedConsensus { core, history, .. }, _) = opened;
     task_from_parts(core, history).await
@@ -120,7 +120,7 @@ fn empty_saved_state<D>(task: &ConsensusTask<D>) -> SavedConsensusState {
 #[tokio::test]
 async fn a_reload_redelivers_the_checkpoint_snapshot_and_the_blocks_above_it() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let (mut task, _links, _inbox) = task(directory.path()).await;
+    let (mut task, _links, _inbox) = open_consensus_task(directory.path()).await;
     task.commit_commands(INTERVAL + 1);
     let height = Height::new(INTERVAL);
     assert_eq!(task.report_snapshot(height, b"state", Height::ZERO), [format!("stable {height}")]);
@@ -167,7 +167,7 @@ async fn no_output_is_released_if_the_journal_sync_fails() {
 }
 
 #[tokio::test]
-async fn the_durability_signal_waits_for_the_notes_to_be_synced() {
+async fn durability_is_signalled_only_after_the_application_records_are_synced() {
     let disk = MemoryDisk::default();
     let (history, core, _) =
         ConsensusHistory::open(disk.clone(), journal_config(1 << 20), config()).expect("an empty disk");
@@ -186,7 +186,7 @@ async fn the_durability_signal_waits_for_the_notes_to_be_synced() {
 #[tokio::test]
 async fn signing_stops_only_when_f_plus_one_peers_report_a_duplicate_key() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let (mut task, _links, _inbox) = task(directory.path()).await;
+    let (mut task, _links, _inbox) = open_consensus_task(directory.path()).await;
     task.one_honest = 2;
     let [one, other] = [1, 2].map(ReplicaIndex::new);
     task.handle_key_in_use_reports(vec![one]);
@@ -199,7 +199,7 @@ async fn signing_stops_only_when_f_plus_one_peers_report_a_duplicate_key() {
 #[tokio::test]
 async fn reading_from_peers_pauses_while_the_backlog_is_at_its_block_or_byte_limit() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let (mut task, _links, _inbox) = task(directory.path()).await;
+    let (mut task, _links, _inbox) = open_consensus_task(directory.path()).await;
     let large =
         |number: u8| Command::new(vec![number], vec![number; MAX_WAITING_BYTES / 12]).expect("allowed");
     for (bytes, most) in [(false, MAX_WAITING_BLOCKS), (true, 13)] {
@@ -255,7 +255,7 @@ fn only_valid_batches_are_decoded_on_arrival_regardless_of_size() {
 #[tokio::test]
 async fn own_commands_that_do_not_fit_in_the_mempool_are_kept_for_retry() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let (mut task, _links, _inbox) = task(directory.path()).await;
+    let (mut task, _links, _inbox) = open_consensus_task(directory.path()).await;
     let parts: Vec<_> = (0..MAX_PENDING_COMMANDS + 2).map(|number| (number.to_le_bytes(), [])).collect();
     task.serve(ConsensusRequest::SubmitAll(Command::new_batch(&parts).expect("small")))
         .expect("nothing is written");

@@ -159,7 +159,7 @@ impl OutboundConnection {
             let step = tokio::select! {
                 biased;
                 frame = self.reader.next(&mut self.stream) => match frame {
-                    Ok(frame) => self.on_frame(peer, &frame),
+                    Ok(frame) => self.handle_frame(peer, &frame),
                     Err(error) => Err(error),
                 },
                 () = wait_for_shutdown(closing) => {
@@ -176,11 +176,11 @@ impl OutboundConnection {
         }
     }
 
-    fn on_frame(&mut self, peer: &PeerLinkState, frame: &LinkFrame) -> Result<(), LinkError> {
+    fn handle_frame(&mut self, peer: &PeerLinkState, frame: &LinkFrame) -> Result<(), LinkError> {
         match (frame, self.ping.take()) {
             (LinkFrame::Pong { number, time }, Some(ping)) if *number == ping.number => {
                 self.pings.add(ping.sent, *time, ping.sent_at.elapsed());
-                if let Some((round_trip, clock_ahead_ms)) = self.pings.best() {
+                if let Some((round_trip, clock_ahead_ms)) = self.pings.fastest_ping() {
                     let mut status = lock(&peer.status);
                     (status.round_trip, status.clock_ahead_ms) = (Some(round_trip), Some(clock_ahead_ms));
                 }

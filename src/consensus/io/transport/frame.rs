@@ -335,7 +335,7 @@ impl ProcessId {
 mod tests {
     use super::*;
 
-    fn frames() -> Vec<LinkFrame> {
+    fn sample_frames() -> Vec<LinkFrame> {
         let hello = Hello { version: 1, cluster: Digest::of(b"c"), epoch: Epoch::new(7) };
         let (process, met) = (ProcessId::from_repeated_byte(1), Some(ProcessId::from_repeated_byte(2)));
         vec![
@@ -351,14 +351,14 @@ mod tests {
 
     #[tokio::test]
     async fn frames_round_trip_regardless_of_how_the_stream_is_split() {
-        let sent: Vec<u8> = frames().iter().flat_map(encode_frame).collect();
+        let sent: Vec<u8> = sample_frames().iter().flat_map(encode_frame).collect();
         for piece in [1, 7, 1000, sent.len()] {
             let (mut writer, mut reader) = tokio::io::duplex(piece);
             let sent = sent.clone();
             let writing =
                 tokio::spawn(async move { tokio::io::AsyncWriteExt::write_all(&mut writer, &sent).await });
             let mut arriving = FrameReader::default();
-            for frame in frames() {
+            for frame in sample_frames() {
                 assert_eq!(arriving.next(&mut reader).await.expect("it is a frame"), frame);
             }
             assert!(matches!(arriving.next(&mut reader).await, Err(LinkError::Closed)));
@@ -389,7 +389,7 @@ mod tests {
         let refused = arriving.read_greeting(&mut data.as_slice()).await;
         assert!(matches!(refused, Err(LinkError::Frame(FrameError::Unexpected))), "{refused:?}");
         assert_eq!(arriving.buffer.len(), HEADER_BYTES);
-        let hello = frames().remove(0);
+        let hello = sample_frames().remove(0);
         let greeted = FrameReader::default().read_greeting(&mut encode_frame(&hello).as_slice()).await;
         assert_eq!(greeted.map(LinkFrame::Hello).expect("a hello"), hello);
     }

@@ -102,10 +102,10 @@ impl PeerLinks {
     /// # Errors
     /// Returns [`LinksError`] if the configuration is inconsistent.
     pub fn start(config: LinksConfig) -> Result<(Self, LinkInbox), LinksError> {
-        Self::start_with(config, LinkTimings::DEFAULT)
+        Self::start_with_timings(config, LinkTimings::DEFAULT)
     }
 
-    pub(super) fn start_with(
+    pub(super) fn start_with_timings(
         config: LinksConfig,
         timings: LinkTimings,
     ) -> Result<(Self, LinkInbox), LinksError> {

@@ -76,7 +76,7 @@ impl Outbox {
         capacity += bytes - bytes / 2;
         let begins_with_bulk = std::mem::take(&mut self.bulk_is_next);
         if begins_with_bulk {
-            self.bulk.move_one(&mut batch, &mut capacity);
+            self.bulk.move_oldest_to_batch(&mut batch, &mut capacity);
         }
         self.urgent.fill_batch(&mut batch, &mut capacity);
         self.bulk_is_next = capacity == 0 && !begins_with_bulk && !self.bulk.frames.is_empty();
@@ -106,7 +106,7 @@ impl FrameQueue {
 
     /// Moves the oldest frame to `batch` and returns whether there was one. The frame may be larger than the
     /// remaining capacity.
-    fn move_one(&mut self, batch: &mut Vec<Bytes>, capacity: &mut usize) -> bool {
+    fn move_oldest_to_batch(&mut self, batch: &mut Vec<Bytes>, capacity: &mut usize) -> bool {
         let Some(frame) = self.pop() else { return false };
         *capacity = capacity.saturating_sub(HEADER_BYTES + frame.len());
         batch.push(frame);
@@ -114,7 +114,7 @@ impl FrameQueue {
     }
 
     fn fill_batch(&mut self, batch: &mut Vec<Bytes>, capacity: &mut usize) {
-        while *capacity > 0 && self.move_one(batch, capacity) {}
+        while *capacity > 0 && self.move_oldest_to_batch(batch, capacity) {}
     }
 }
 

@@ -119,7 +119,7 @@ impl Pings {
     }
 
     /// Returns the round-trip time and clock offset of the fastest ping.
-    pub(super) fn best(&self) -> Option<(Duration, i64)> {
+    pub(super) fn fastest_ping(&self) -> Option<(Duration, i64)> {
         let best = self.0.iter().min_by_key(|sample| sample.round_trip)?;
         Some((best.round_trip, best.clock_ahead_ms))
     }
@@ -132,16 +132,16 @@ mod tests {
     #[test]
     fn the_clock_offset_comes_from_the_fastest_recent_ping() {
         let mut pings = Pings::default();
-        assert_eq!(pings.best(), None);
+        assert_eq!(pings.fastest_ping(), None);
         let (sent, peers) = (UnixMillis::new(10_000), UnixMillis::new(9_510));
         pings.add(sent, peers, Duration::from_millis(20));
         pings.add(sent, UnixMillis::new(9_900), Duration::from_millis(800));
-        assert_eq!(pings.best(), Some((Duration::from_millis(20), -500)));
+        assert_eq!(pings.fastest_ping(), Some((Duration::from_millis(20), -500)));
         for _ in 0..PING_SAMPLES {
             pings.add(sent, UnixMillis::new(10_100), Duration::from_millis(100));
         }
-        assert_eq!(pings.best(), Some((Duration::from_millis(100), 50)));
+        assert_eq!(pings.fastest_ping(), Some((Duration::from_millis(100), 50)));
         pings.add(UnixMillis::ZERO, UnixMillis::new(u64::MAX), Duration::ZERO);
-        assert_eq!(pings.best(), Some((Duration::ZERO, i64::MAX)));
+        assert_eq!(pings.fastest_ping(), Some((Duration::ZERO, i64::MAX)));
     }
 }

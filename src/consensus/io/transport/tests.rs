@@ -31,12 +31,12 @@ fn replica_index(number: u16) -> ReplicaIndex {
     ReplicaIndex::new(number)
 }
 
-fn secret(number: u16) -> SecretKey {
+fn secret_key(number: u16) -> SecretKey {
     SecretKey::from_seed(&[u8::try_from(number + 1).expect("test committees are small"); 32])
 }
 
 fn committee(cluster: &str, epoch: u64, replicas: u16) -> Committee {
-    let keys: Vec<PublicKey> = (0..replicas).map(|number| secret(number).public()).collect();
+    let keys: Vec<PublicKey> = (0..replicas).map(|number| secret_key(number).public()).collect();
     Committee::new(Digest::of(cluster.as_bytes()), Epoch::new(epoch), keys).expect("the keys differ")
 }
 
@@ -75,7 +75,7 @@ impl LinkTestReplica {
             past: super::PastEpochs::default(),
             committee,
             me: replica_index(me),
-            secret: secret(me),
+            secret: secret_key(me),
             listener,
             peers,
             now,
@@ -134,7 +134,7 @@ async fn wait_until(condition: impl Fn() -> bool) {
 
 /// Opens a raw connection that has completed the TLS handshake but has not sent a hello.
 async fn connect(address: &str, as_secret: &SecretKey, to: u16) -> TlsStream<TcpStream> {
-    let connector = tls::connector(as_secret, secret(to).public()).expect("TLS is set up");
+    let connector = tls::connector(as_secret, secret_key(to).public()).expect("TLS is set up");
     let tcp = TcpStream::connect(address).await.expect("the replica is listening");
     connector.connect(tls::server_name(), tcp).await.expect("the server presents the expected key")
 }
@@ -184,7 +184,7 @@ async fn four_replicas_reach_each_other_and_measure_their_clocks() {
 }
 
 #[tokio::test]
-async fn a_clock_that_is_ahead_is_seen_by_its_peer() {
+async fn a_replica_detects_that_the_clock_of_a_peer_is_ahead() {
     let (mut listeners, addresses) = listeners(2).await;
     let mut start = |me: u16, now| {
         let listener = listeners[usize::from(me)].take().expect("each is taken once");
@@ -193,7 +193,7 @@ async fn a_clock_that_is_ahead_is_seen_by_its_peer() {
             past: super::PastEpochs::default(),
             committee,
             me: replica_index(me),
-            secret: secret(me),
+            secret: secret_key(me),
             listener,
             peers,
             now,
@@ -237,7 +237,7 @@ async fn a_replica_at_the_address_of_another_replica_is_rejected() {
     let sender = asking.sender();
     wait_until(|| sender.status().peers[1].last_error.is_some()).await;
     let error = sender.status().peers[1].last_error.clone().expect("there is one");
-    assert!(error.contains(&secret(1).public().id().to_string()), "{error}");
+    assert!(error.contains(&secret_key(1).public().id().to_string()), "{error}");
     assert_eq!(sender.status().peers[1].sending_since, None);
 }
 
@@ -257,7 +257,7 @@ async fn a_cluster_or_epoch_mismatch_is_reported_on_both_sides() {
             wait_until(|| sender.status().peers[0].last_error.is_some()).await;
             let peer = sender.status().peers[0].clone();
             let error = peer.last_error.expect("there is one");
-            assert!(error.contains("the peer is on") && error.contains("this replica is"), "{error}");
+            assert!(error.contains("the peer uses") && error.contains("this replica uses"), "{error}");
             assert!(error.contains("epoch"), "{error}");
             assert_eq!((peer.sending_since, peer.received_frames), (None, 0));
         }
@@ -275,14 +275,21 @@ async fn a_replica_in_a_later_epoch_sends_the_epoch_end_proof_to_peers_and_forme
     let mut start = |me: u16, epoch, replicas: u16, past| {
         let listener = listeners[usize::from(me)].take().expect("each is taken once");
         let (committee, peers) = (committee("c", epoch, replicas), addresses[..replicas.into()].to_vec());
-        let config =
-            LinksConfig { past, committee, me: replica_index(me), secret: secret(me), listener, peers, now };
+        let config = LinksConfig {
+            past,
+            committee,
+            me: replica_index(me),
+            secret: secret_key(me),
+            listener,
+            peers,
+            now,
+        };
         PeerLinks::start(config).expect("the configuration is valid").0
     };
     let ended = Bytes::from_static(b"so it ended");
     let past = super::PastEpochs {
         endings: BTreeMap::from([(Epoch::new(1), ended.clone())]),
-        members: vec![secret(2).public()],
+        members: vec![secret_key(2).public()],
     };
     let ahead = start(0, 2, 2, past);
     let behind = start(1, 1, 3, super::PastEpochs::default());
@@ -296,8 +303,8 @@ async fn a_replica_in_a_later_epoch_sends_the_epoch_end_proof_to_peers_and_forme
     // The third replica is not a member of epoch 2, but still receives the ending.
     let cluster = Digest::of(b"c");
     let ask = async |epoch, asking, replica: u16| {
-        let peer = (secret(replica).public(), addresses[usize::from(replica)].as_str());
-        fetch_epoch_end_proof(cluster, Epoch::new(epoch), &secret(asking), peer).await
+        let peer = (secret_key(replica).public(), addresses[usize::from(replica)].as_str());
+        fetch_epoch_end_proof(cluster, Epoch::new(epoch), &secret_key(asking), peer).await
     };
     assert_eq!(ask(1, 2, 0).await.expect("a former member is admitted"), Some(ended));
     assert_eq!(ask(1, 2, 1).await.expect("it is a peer"), None, "this replica has no ending for the epoch");
@@ -347,7 +354,7 @@ async fn an_invalid_frame_closes_the_connection_and_is_counted() {
     ];
     let sender = cluster.replica_mut(0).sender();
     for (count, frame) in (1..).zip(bad) {
-        let mut stream = connect(&cluster.addresses[0], &secret(1), 0).await;
+        let mut stream = connect(&cluster.addresses[0], &secret_key(1), 0).await;
         stream.write_all(&hello).await.expect("it is read");
         let good = encode_frame(&LinkFrame::Data(Bytes::from_static(b"good")));
         stream.write_all(&[good, frame].concat()).await.expect("it is read");
@@ -355,7 +362,7 @@ async fn an_invalid_frame_closes_the_connection_and_is_counted() {
         wait_until(|| sender.status().peers[0].bad_frames == count).await;
         assert_eq!(cluster.replica_mut(0).recv().await.frame, "good");
     }
-    let mut stream = connect(&cluster.addresses[0], &secret(1), 0).await;
+    let mut stream = connect(&cluster.addresses[0], &secret_key(1), 0).await;
     stream
         .write_all(&encode_frame(&LinkFrame::Data(Bytes::from_static(b"no hello"))))
         .await
@@ -372,7 +379,7 @@ async fn a_newer_connection_of_a_peer_replaces_the_older() {
     let hello = encode_frame(&hello(9));
     let mut streams = Vec::new();
     for _ in 0..2 {
-        let mut stream = connect(&cluster.addresses[0], &secret(1), 0).await;
+        let mut stream = connect(&cluster.addresses[0], &secret_key(1), 0).await;
         stream.write_all(&hello).await.expect("it is read");
         let answer = with_deadline(FrameReader::default().next(&mut stream)).await.expect("a hello comes");
         let LinkFrame::Hello(answer) = answer else { panic!("{answer:?}") };
@@ -400,7 +407,7 @@ async fn a_process_id_that_reappears_after_another_reveals_a_duplicate_key() {
     // Reconnects and a restart (7, then 8) are normal. When 7 connects again after 8, both must be running.
     let mut before = None;
     for (process, returned) in [(7, 0), (7, 0), (8, 0), (8, 0), (7, 1), (7, 1), (8, 2)] {
-        let mut stream = connect(&cluster.addresses[0], &secret(1), 0).await;
+        let mut stream = connect(&cluster.addresses[0], &secret_key(1), 0).await;
         stream.write_all(&encode_frame(&hello(process))).await.expect("it is read");
         let answer = with_deadline(FrameReader::default().next(&mut stream)).await.expect("a hello comes");
         let LinkFrame::Hello(answer) = answer else { panic!("{answer:?}") };
@@ -485,20 +492,20 @@ async fn an_unresponsive_peer_is_detected_and_redialled() {
             past: super::PastEpochs::default(),
             committee,
             me: replica_index(0),
-            secret: secret(0),
+            secret: secret_key(0),
             listener,
             peers: addresses,
             now,
         };
         let (links, _inbox) =
-            PeerLinks::start_with(config, SHORT_TIMEOUTS).expect("the configuration is valid");
+            PeerLinks::start_with_timings(config, SHORT_TIMEOUTS).expect("the configuration is valid");
         let sender = links.sender();
         for _ in 0..waiting {
             sender
                 .send(replica_index(1), Bytes::from(vec![0; 1_000_000]), SendPriority::Bulk)
                 .expect("there is a peer");
         }
-        let acceptor = tls::acceptor(&secret(1), vec![secret(0).public()]).expect("TLS is set up");
+        let acceptor = tls::acceptor(&secret_key(1), vec![secret_key(0).public()]).expect("TLS is set up");
         let mut silent = Vec::new();
         for connects in 1..=2 {
             let (tcp, _) = with_deadline(listeners[1].as_ref().expect("it is there").accept())
@@ -525,13 +532,14 @@ async fn an_idle_inbound_connection_is_closed() {
         past: super::PastEpochs::default(),
         committee,
         me: replica_index(0),
-        secret: secret(0),
+        secret: secret_key(0),
         listener,
         peers,
         now,
     };
-    let (links, _inbox) = PeerLinks::start_with(config, SHORT_TIMEOUTS).expect("the configuration is valid");
-    let mut stream = connect(&addresses[0], &secret(1), 0).await;
+    let (links, _inbox) =
+        PeerLinks::start_with_timings(config, SHORT_TIMEOUTS).expect("the configuration is valid");
+    let mut stream = connect(&addresses[0], &secret_key(1), 0).await;
     let hello = encode_frame(&hello(9));
     stream.write_all(&hello).await.expect("it is read");
     let sender = links.sender();
@@ -549,14 +557,14 @@ async fn a_slow_frame_does_not_time_out_while_bytes_keep_arriving() {
         past: super::PastEpochs::default(),
         committee,
         me: replica_index(0),
-        secret: secret(0),
+        secret: secret_key(0),
         listener,
         peers,
         now,
     };
     let (_links, mut inbox) =
-        PeerLinks::start_with(config, SHORT_TIMEOUTS).expect("the configuration is valid");
-    let mut stream = connect(&addresses[0], &secret(1), 0).await;
+        PeerLinks::start_with_timings(config, SHORT_TIMEOUTS).expect("the configuration is valid");
+    let mut stream = connect(&addresses[0], &secret_key(1), 0).await;
     stream.write_all(&encode_frame(&hello(9))).await.expect("it is read");
     let body = Bytes::from(vec![7; 8_000]);
     for piece in encode_frame(&LinkFrame::Data(body.clone())).chunks(1_000) {
@@ -617,13 +625,13 @@ async fn a_shutdown_flushes_queued_frames_and_closes_the_inbox() {
         past: super::PastEpochs::default(),
         committee: committee.clone(),
         me: replica_index(0),
-        secret: secret(0),
+        secret: secret_key(0),
         listener,
         peers,
         now,
     };
     let (ending, mut inbox) =
-        PeerLinks::start_with(config, LONG_FLUSH_TIMEOUT).expect("the configuration is valid");
+        PeerLinks::start_with_timings(config, LONG_FLUSH_TIMEOUT).expect("the configuration is valid");
     let listener = listeners[1].take().expect("it is there");
     let mut receiving = LinkTestReplica::start(committee, 1, listener, addresses.clone());
     let sender = ending.sender();
@@ -648,7 +656,7 @@ async fn an_inconsistent_configuration_is_rejected() {
         past: super::PastEpochs::default(),
         committee: committee("c", 1, 2),
         me: replica_index(me),
-        secret: secret(key),
+        secret: secret_key(key),
         listener: listeners.pop().flatten().expect("there is another"),
         peers: peers.to_vec(),
         now,
@@ -682,8 +690,8 @@ async fn idle_unauthenticated_connections_do_not_lock_out_peers() {
 /// The handles must be `Send` and `Sync`, because several threads use them.
 #[test]
 fn handles_can_be_sent_between_threads() {
-    fn check<T: Send + Sync>() {}
-    check::<LinkSender>();
-    check::<LinkInbox>();
-    check::<Arc<PeerLinks>>();
+    fn assert_send_and_sync<T: Send + Sync>() {}
+    assert_send_and_sync::<LinkSender>();
+    assert_send_and_sync::<LinkInbox>();
+    assert_send_and_sync::<Arc<PeerLinks>>();
 }

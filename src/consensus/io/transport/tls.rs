@@ -33,7 +33,7 @@ const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0
 
 /// Builds a TLS acceptor that admits only the keys in `peers`.
 pub(super) fn acceptor(secret: &SecretKey, peers: Vec<PublicKey>) -> Result<TlsAcceptor, rustls::Error> {
-    let mut config = ServerConfig::builder_with_provider(provider())
+    let mut config = ServerConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(Arc::new(PinnedKeys(peers)))
         .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(build_certified_key(secret))));
@@ -44,7 +44,7 @@ pub(super) fn acceptor(secret: &SecretKey, peers: Vec<PublicKey>) -> Result<TlsA
 
 /// Builds a TLS connector that accepts only the key `peer`.
 pub(super) fn connector(secret: &SecretKey, peer: PublicKey) -> Result<TlsConnector, rustls::Error> {
-    let mut config = ClientConfig::builder_with_provider(provider())
+    let mut config = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(PinnedKeys(vec![peer])))
@@ -66,7 +66,7 @@ pub(super) fn peer_key(certificates: Option<&[CertificateDer<'_>]>) -> Option<Pu
     parse_public_key(certificates?.first()?).ok()
 }
 
-fn provider() -> Arc<CryptoProvider> {
+fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 

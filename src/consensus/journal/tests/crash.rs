@@ -32,7 +32,7 @@ fn write_journal(entries: usize, batch: usize, config: JournalConfig) -> (Memory
 }
 
 #[test]
-fn entries_come_back_in_order_over_many_segments() {
+fn entries_are_read_back_in_order_across_many_segments() {
     let (disk, entries) = write_journal(100, 3, config(1000));
     let segments = disk.segments().len();
     assert!(segments > 5, "{segments} segments");
@@ -54,15 +54,15 @@ fn the_fast_hash_is_opt_in_and_both_checksum_modes_detect_corruption() {
         if sealing == 2 {
             journal.use_checksums();
         }
-        let (begins, large) = (disk.bytes(FIRST_SEGMENT_FILE).len(), vec![7; 20_000]);
+        let (begins, large) = (disk.file_contents(FIRST_SEGMENT_FILE).len(), vec![7; 20_000]);
         let location = journal.append(1, &large).expect("the disk works");
-        let whole = disk.bytes(FIRST_SEGMENT_FILE);
+        let whole = disk.file_contents(FIRST_SEGMENT_FILE);
         assert!(whole[begins..].starts_with(&[b'Q', b'r', b'J', sealing]));
         assert_eq!(open(disk.copy(), config(SEGMENT_BYTES)).expect("the journal is intact").1, [(1, large)]);
         for index in (begins..whole.len()).step_by(97) {
             let mut damaged = whole.clone();
             damaged[index] ^= 1;
-            disk.put(FIRST_SEGMENT_FILE, damaged);
+            disk.overwrite_file(FIRST_SEGMENT_FILE, damaged);
             assert!(journal.read(location).is_err(), "byte {index}");
         }
     }
@@ -88,9 +88,9 @@ fn an_entry_is_read_back_by_its_location() {
     let added = journal.append(1, &[1; 900]).expect("the disk works");
     assert_eq!(journal.read(locations[3]), Ok(entry(4)));
     assert_eq!(journal.read(added), Ok((1, vec![1; 900])));
-    let mut bytes = disk.bytes(FIRST_SEGMENT_FILE);
+    let mut bytes = disk.file_contents(FIRST_SEGMENT_FILE);
     bytes[400] ^= 1;
-    disk.put(FIRST_SEGMENT_FILE, bytes);
+    disk.overwrite_file(FIRST_SEGMENT_FILE, bytes);
     let damaged = locations.iter().filter(|location| journal.read(**location).is_err()).count();
     assert_eq!(damaged, 1);
 }
@@ -164,12 +164,12 @@ fn a_flipped_bit_is_refused_or_shortens_the_last_batch_only() {
         let (disk, all) = write_journal(12, 4, config(segment_bytes));
         let names = disk.segments();
         for name in &names {
-            let bytes = disk.bytes(name);
+            let bytes = disk.file_contents(name);
             for bit in 0..bytes.len() * 8 {
                 let mut flipped = bytes.clone();
                 flipped[bit / 8] ^= 1 << (bit % 8);
                 let disk = disk.copy();
-                disk.put(name, flipped);
+                disk.overwrite_file(name, flipped);
                 match open(disk, config(segment_bytes)) {
                     Ok((_, found, recovery)) => {
                         assert!(Some(name) == names.last() && recovery.torn.is_some(), "bit {bit} of {name}");
@@ -188,10 +188,10 @@ fn a_truncated_file_is_rejected_or_yields_a_prefix_of_the_entries() {
     let (disk, all) = write_journal(12, 4, config(700));
     let names = disk.segments();
     for name in &names {
-        let bytes = disk.bytes(name);
+        let bytes = disk.file_contents(name);
         for length in 0..bytes.len() {
             let disk = disk.copy();
-            disk.put(name, bytes[..length].to_vec());
+            disk.overwrite_file(name, bytes[..length].to_vec());
             let opened = open(disk, config(700));
             if Some(name) == names.last() {
                 let (_, found, _) = opened.expect("the end of the last segment may be torn");
@@ -209,10 +209,10 @@ fn a_record_removed_from_the_middle_is_detected() {
     let mut locations = Vec::new();
     Journal::open(disk.copy(), config(SEGMENT_BYTES), |entry| locations.push(entry.location))
         .expect("the journal is intact");
-    let mut bytes = disk.bytes(FIRST_SEGMENT_FILE);
+    let mut bytes = disk.file_contents(FIRST_SEGMENT_FILE);
     let at = |index: usize| usize::try_from(locations[index].offset).expect("the offset fits in a usize");
     bytes.drain(at(1)..at(2));
-    disk.put(FIRST_SEGMENT_FILE, bytes);
+    disk.overwrite_file(FIRST_SEGMENT_FILE, bytes);
     let error = open(disk, config(SEGMENT_BYTES)).expect_err("record 3 proves that there was a record 2");
     let damage = JournalDamage::Record { sequence: 2 };
     let offset = locations[1].offset;
@@ -222,9 +222,9 @@ fn a_record_removed_from_the_middle_is_detected() {
 #[test]
 fn a_corruption_error_includes_the_file_the_offset_and_the_remedy() {
     let (disk, _) = write_journal(3, 1, config(SEGMENT_BYTES));
-    let mut bytes = disk.bytes(FIRST_SEGMENT_FILE);
+    let mut bytes = disk.file_contents(FIRST_SEGMENT_FILE);
     bytes[150] ^= 0x80;
-    disk.put(FIRST_SEGMENT_FILE, bytes);
+    disk.overwrite_file(FIRST_SEGMENT_FILE, bytes);
     let error = open(disk, config(SEGMENT_BYTES)).expect_err("record 1 is damaged, 2 and 3 follow");
     assert_eq!(
         error,
@@ -249,7 +249,7 @@ fn a_missing_segment_is_refused() {
     let error = open(gone, config(500)).expect_err("a segment is missing");
     assert_eq!(error, JournalOpenError::Damaged { file: SECOND_SEGMENT_FILE.to_owned(), offset: 0, damage });
     let swapped = disk.copy();
-    swapped.put(SECOND_SEGMENT_FILE, disk.bytes(FIRST_SEGMENT_FILE));
+    swapped.overwrite_file(SECOND_SEGMENT_FILE, disk.file_contents(FIRST_SEGMENT_FILE));
     let error = open(swapped, config(500)).expect_err("segment 2 was replaced with a copy of segment 1");
     let damage = JournalDamage::Discontinuous;
     assert_eq!(error, JournalOpenError::Damaged { file: SECOND_SEGMENT_FILE.to_owned(), offset: 0, damage });
@@ -313,7 +313,7 @@ fn a_crash_at_any_point_of_rotation_and_removal_leaves_a_journal_without_a_gap()
 }
 
 #[test]
-fn removal_keeps_the_current_segment_and_the_entries_that_are_left() {
+fn removing_old_segments_keeps_the_current_segment_and_the_remaining_entries() {
     let (disk, entries) = write_journal(30, 1, config(500));
     let (mut journal, ..) = open(disk.clone(), config(500)).expect("the journal is intact");
     let kept = journal.append(9, b"kept").expect("the disk works");
@@ -359,7 +359,7 @@ fn a_failed_removal_is_retried_and_the_journal_remains_usable() {
 #[test]
 fn a_used_directory_without_records_is_not_treated_as_a_new_journal() {
     let (disk, entries) = write_journal(3, 3, config(SEGMENT_BYTES));
-    let whole = disk.bytes(FIRST_SEGMENT_FILE);
+    let whole = disk.file_contents(FIRST_SEGMENT_FILE);
     let mut flipped = whole.clone();
     flipped[150] ^= 1;
     for (what, bytes) in [
@@ -370,14 +370,14 @@ fn a_used_directory_without_records_is_not_treated_as_a_new_journal() {
     ] {
         let disk = disk.copy();
         match bytes {
-            Some(bytes) => disk.put(FIRST_SEGMENT_FILE, bytes),
+            Some(bytes) => disk.overwrite_file(FIRST_SEGMENT_FILE, bytes),
             None => disk.delete(FIRST_SEGMENT_FILE),
         }
-        let before = disk.segments().iter().map(|name| disk.bytes(name)).collect::<Vec<_>>();
+        let before = disk.segments().iter().map(|name| disk.file_contents(name)).collect::<Vec<_>>();
         let refused = open(disk.clone(), config(SEGMENT_BYTES)).expect_err(what);
         assert_eq!(refused, JournalOpenError::Lost, "{what}");
         assert!(refused.to_string().contains("new key"), "{refused}");
-        let after = disk.segments().iter().map(|name| disk.bytes(name)).collect::<Vec<_>>();
+        let after = disk.segments().iter().map(|name| disk.file_contents(name)).collect::<Vec<_>>();
         assert_eq!(before, after, "{what}: the directory must not be modified");
     }
     // A journal from an older release has no marker file. Opening creates it.
@@ -385,11 +385,11 @@ fn a_used_directory_without_records_is_not_treated_as_a_new_journal() {
     let (_, found, _) = open(disk.clone(), config(SEGMENT_BYTES)).expect("the journal is intact");
     assert_eq!(found, entries);
     disk.crash(UnsyncedDataLoss::Prefix(0));
-    assert!(disk.names().contains(&JOURNAL_MARKER_FILE.to_owned()));
+    assert!(disk.file_names().contains(&JOURNAL_MARKER_FILE.to_owned()));
 }
 
 #[test]
-fn a_single_empty_later_segment_is_rejected_and_removal_never_leaves_one() {
+fn a_journal_with_only_an_empty_later_segment_is_rejected_and_pruning_never_creates_one() {
     let (disk, _) = write_journal(30, 1, config(500));
     let (mut journal, ..) = open(disk.clone(), config(500)).expect("the journal is intact");
     let newest = journal.rotate().expect("the disk works");
@@ -416,12 +416,12 @@ fn a_pruned_journal_is_rejected_if_it_has_a_gap_or_lacks_its_first_header() {
         error,
         JournalOpenError::Damaged { damage: JournalDamage::MissingSegment { segment: 4 }, .. }
     ));
-    for bytes in [disk.bytes(third)[..100].to_vec(), Vec::new()] {
+    for bytes in [disk.file_contents(third)[..100].to_vec(), Vec::new()] {
         let cut = disk.copy();
-        cut.put(third, bytes.clone());
+        cut.overwrite_file(third, bytes.clone());
         assert!(matches!(open(cut, config(500)), Err(JournalOpenError::Damaged { .. })));
         let alone = MemoryDisk::default();
-        alone.put(third, bytes);
+        alone.overwrite_file(third, bytes);
         assert!(
             matches!(open(alone, config(500)), Err(JournalOpenError::Damaged { .. })),
             "the older segments are missing"
@@ -446,17 +446,17 @@ fn another_replicas_journal_is_refused() {
 #[test]
 fn an_unknown_format_version_is_rejected_and_reported() {
     let (disk, _) = write_journal(2, 1, config(SEGMENT_BYTES));
-    let mut bytes = disk.bytes(FIRST_SEGMENT_FILE);
+    let mut bytes = disk.file_contents(FIRST_SEGMENT_FILE);
     bytes[16] = 2;
     let check = Digest::of(&bytes[..132]);
     bytes[132..148].copy_from_slice(&check.as_bytes()[..16]);
-    disk.put(FIRST_SEGMENT_FILE, bytes);
+    disk.overwrite_file(FIRST_SEGMENT_FILE, bytes);
     let error = open(disk, config(SEGMENT_BYTES)).expect_err("version 2 is unknown");
     assert_eq!(error, JournalOpenError::Version { file: FIRST_SEGMENT_FILE.to_owned(), version: 2 });
 }
 
 #[test]
-fn after_a_failed_write_or_sync_nothing_succeeds() {
+fn after_a_failed_write_or_sync_every_journal_operation_fails() {
     for fails_after in [0, 1] {
         let disk = MemoryDisk::default();
         let (mut journal, ..) = open(disk.clone(), config(SEGMENT_BYTES)).expect("a new journal");
@@ -488,7 +488,7 @@ fn forged_records_inside_a_payload_are_ignored() {
     // header claims that everything was durable. Then our write is torn.
     let forger = JournalConfig { salt: Salt::new([0; 16]), ..config(SEGMENT_BYTES) };
     let (forged, _) = write_journal(9, 1, forger);
-    let forged = forged.bytes(FIRST_SEGMENT_FILE);
+    let forged = forged.file_contents(FIRST_SEGMENT_FILE);
     let disk = MemoryDisk::default();
     let (mut journal, ..) = open(disk.clone(), config(SEGMENT_BYTES)).expect("a new journal");
     journal.append(1, b"before").expect("the disk works");
@@ -505,9 +505,9 @@ fn forged_records_inside_a_payload_are_ignored() {
 fn unrelated_files_are_left_alone() {
     let disk = MemoryDisk::default();
     for name in ["lock", "notes.txt", "1.journal", "x.journal"] {
-        disk.put(name, b"anything".to_vec());
+        disk.overwrite_file(name, b"anything".to_vec());
     }
     let (_, found, _) = open(disk.clone(), config(SEGMENT_BYTES)).expect("no segment is there");
     assert!(found.is_empty());
-    assert_eq!(disk.names().len(), 5);
+    assert_eq!(disk.file_names().len(), 5);
 }

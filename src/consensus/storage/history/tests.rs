@@ -89,7 +89,10 @@ impl SoloReplica {
         }
         let newest = replica.height.number();
         for height in newest.saturating_sub(NOTES_PER_CHECKPOINT as u64 - 1).max(1)..newest {
-            assert!(replica.notes.contains(&note(height)), "the note of height {height} is needed");
+            assert!(
+                replica.notes.contains(&application_record(height)),
+                "the note of height {height} is needed"
+            );
         }
         Ok(replica)
     }
@@ -128,7 +131,7 @@ impl SoloReplica {
                 Output::Commit(committed) => {
                     self.sync()?;
                     self.apply(&committed.block, seen);
-                    let note = note(self.height.number());
+                    let note = application_record(self.height.number());
                     self.notes.push(note.clone());
                     self.history.append_note(&note).map_err(|_| SimulatedDiskFailure)?;
                     self.needs_sync = true;
@@ -139,11 +142,11 @@ impl SoloReplica {
                 }
                 Output::Stable { checkpoint, restated, reload } => {
                     assert!(!reload, "the local state matches the certified state");
-                    let began = self.disk.operations();
+                    let began = self.disk.operation_count();
                     self.history
                         .write_stable_checkpoint(checkpoint, &restated)
                         .map_err(|_| SimulatedDiskFailure)?;
-                    seen.checkpoint_writes.push(began..self.disk.operations());
+                    seen.checkpoint_writes.push(began..self.disk.operation_count());
                 }
                 Output::Evidence(_)
                 | Output::Diverged { .. }
@@ -174,12 +177,12 @@ impl SoloReplica {
     }
 }
 
-fn note(height: u64) -> Vec<u8> {
+fn application_record(height: u64) -> Vec<u8> {
     format!("note of {height}").into_bytes()
 }
 
 /// Runs a replica on the disk until it has committed the given commands or the disk fails.
-fn run(
+fn run_solo_replica(
     disk: &MemoryDisk,
     seen: &mut ObservedHistory,
     commands: Range<u64>,
@@ -195,7 +198,7 @@ fn run(
 #[test]
 fn a_crash_while_writing_or_pruning_checkpoint_records_loses_nothing() {
     let mut whole = ObservedHistory::default();
-    let replica = run(&MemoryDisk::default(), &mut whole, 0..24).expect("the disk works");
+    let replica = run_solo_replica(&MemoryDisk::default(), &mut whole, 0..24).expect("the disk works");
     assert!(
         replica.height >= Height::new(24) && whole.checkpoint_writes.len() >= 6,
         "{:?}",
@@ -211,10 +214,10 @@ fn a_crash_while_writing_or_pruning_checkpoint_records_loses_nothing() {
         for torn in [0, 70, usize::MAX] {
             let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
             disk.fail_after(fails_after);
-            refused_between += usize::from(run(&disk, &mut seen, 0..24).is_err());
+            refused_between += usize::from(run_solo_replica(&disk, &mut seen, 0..24).is_err());
             disk.crash(UnsyncedDataLoss::Prefix(torn));
             let newest = seen.chain.last_key_value().map_or(Height::ZERO, |(height, _)| *height);
-            let replica = run(&disk, &mut seen, 24..30)
+            let replica = run_solo_replica(&disk, &mut seen, 24..30)
                 .unwrap_or_else(|_| panic!("after {fails_after} operations, {torn} kept"));
             assert!(replica.height >= newest.next(), "after {fails_after} operations");
             assert!(replica.history.retention_stats().bases <= 2);
@@ -231,7 +234,7 @@ fn a_crash_while_writing_or_pruning_checkpoint_records_loses_nothing() {
 fn a_reference_to_a_removed_block_is_rejected_unless_a_checkpoint_record_follows() {
     for (later_commands, opens) in [(0, false), (INTERVAL, true)] {
         let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
-        let mut replica = run(&disk, &mut seen, 0..24).expect("the disk works");
+        let mut replica = run_solo_replica(&disk, &mut seen, 0..24).expect("the disk works");
         replica.history.keep_above = Some(Height::ZERO);
         let certificate = crate::QuorumCertificate::genesis(&config().committee);
         let record = ConsensusRecord::Committed {
@@ -257,7 +260,7 @@ fn a_reference_to_a_removed_block_is_rejected_unless_a_checkpoint_record_follows
 #[test]
 fn retained_data_does_not_grow_with_the_number_of_blocks() {
     let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
-    let mut replica = run(&disk, &mut seen, 0..40).expect("the disk works");
+    let mut replica = run_solo_replica(&disk, &mut seen, 0..40).expect("the disk works");
     let early = replica.history.retention_stats();
     for number in 40..400 {
         replica.submit(number, &mut seen).expect("the disk works");
@@ -281,7 +284,7 @@ fn retained_data_does_not_grow_with_the_number_of_blocks() {
 #[test]
 fn blocks_that_the_application_needs_are_retained_up_to_the_limit() {
     let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
-    let mut replica = run(&disk, &mut seen, 0..1).expect("the disk works");
+    let mut replica = run_solo_replica(&disk, &mut seen, 0..1).expect("the disk works");
     replica.history.keep_above(Height::new(5));
     let readable = |replica: &SoloReplica, above| match replica.history.blocks_above(Height::new(above)) {
         Ok(blocks) => Ok(blocks.first().map(|block| block.height().number())),
@@ -310,7 +313,7 @@ fn blocks_that_the_application_needs_are_retained_up_to_the_limit() {
 #[test]
 fn a_request_for_pruned_blocks_is_answered_with_a_checkpoint() {
     let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
-    let replica = run(&disk, &mut seen, 0..30).expect("the disk works");
+    let replica = run_solo_replica(&disk, &mut seen, 0..30).expect("the disk works");
     let newest = *seen.states.keys().next_back().expect("a checkpoint");
     let older = Height::new(newest.number() - INTERVAL);
     let request = |above: Height| BlockRequest { target: Digest::ZERO, target_height: replica.height, above };
@@ -335,7 +338,7 @@ fn a_request_for_pruned_blocks_is_answered_with_a_checkpoint() {
 #[test]
 fn reloading_a_checkpoint_returns_its_state_and_discards_staged_snapshots() {
     let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
-    let mut replica = run(&disk, &mut seen, 0..20).expect("the disk works");
+    let mut replica = run_solo_replica(&disk, &mut seen, 0..20).expect("the disk works");
     let (height, state) = seen
         .states
         .last_key_value()
@@ -371,7 +374,7 @@ fn a_checkpoint_record_is_only_written_for_the_certified_state() {
 #[test]
 fn a_snapshot_is_retained_up_to_a_limit_while_a_peer_downloads_it() {
     let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
-    let mut replica = run(&disk, &mut seen, 0..20).expect("the disk works");
+    let mut replica = run_solo_replica(&disk, &mut seen, 0..20).expect("the disk works");
     let taken = replica
         .history
         .checkpoint_record_for(Height::ZERO)
@@ -419,7 +422,7 @@ fn a_snapshot_is_retained_up_to_a_limit_while_a_peer_downloads_it() {
 #[test]
 fn a_journal_without_its_first_segments_needs_a_complete_checkpoint_record() {
     let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
-    drop(run(&disk, &mut seen, 0..30).expect("the disk works"));
+    drop(run_solo_replica(&disk, &mut seen, 0..30).expect("the disk works"));
     let names = disk.segments();
     let mut is_whole = true;
     for name in &names[..names.len() - 1] {
@@ -437,7 +440,7 @@ fn a_journal_without_its_first_segments_needs_a_complete_checkpoint_record() {
     let (mut history, ..) =
         ConsensusHistory::open(disk.clone(), journal(300), config()).expect("a new journal");
     for height in 1..20 {
-        history.append_note(&note(height)).expect("the disk works");
+        history.append_note(&application_record(height)).expect("the disk works");
     }
     drop(history);
     disk.delete(&disk.segments()[0]);
@@ -449,7 +452,7 @@ fn a_journal_without_its_first_segments_needs_a_complete_checkpoint_record() {
 fn a_replica_keeps_running_if_segment_removal_fails_and_retries_later() {
     let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
     disk.set_removals_fail(true);
-    let mut replica = run(&disk, &mut seen, 0..30).expect("the disk works except for removals");
+    let mut replica = run_solo_replica(&disk, &mut seen, 0..30).expect("the disk works except for removals");
     let (times, error) = replica.history.failed_removals().expect("there was something to remove");
     assert!(*times > 3, "each checkpoint should retry the removal: {times}");
     assert!(error.to_string().contains("0000000000000001.journal"), "{error}");
@@ -464,7 +467,7 @@ fn a_replica_keeps_running_if_segment_removal_fails_and_retries_later() {
         "{:?} after {kept:?}",
         replica.history.retention_stats()
     );
-    assert!(!disk.names().contains(&"0000000000000001.journal".to_owned()));
+    assert!(!disk.file_names().contains(&"0000000000000001.journal".to_owned()));
     drop(replica);
     assert!(SoloReplica::open(&disk, &mut seen).is_ok());
 }
@@ -473,7 +476,7 @@ fn a_replica_keeps_running_if_segment_removal_fails_and_retries_later() {
 /// nothing.
 fn checkpoint_from_peer() -> (CheckpointRecord, SavedConsensusState) {
     let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
-    let replica = run(&disk, &mut seen, 0..30).expect("the disk works");
+    let replica = run_solo_replica(&disk, &mut seen, 0..30).expect("the disk works");
     let base = replica
         .history
         .checkpoint_record_for(replica.height)
@@ -499,7 +502,7 @@ fn checkpoint_from_peer() -> (CheckpointRecord, SavedConsensusState) {
 }
 
 #[test]
-fn installing_a_peer_snapshot_is_atomic_under_crashes_and_keeps_all_notes() {
+fn installing_a_peer_snapshot_is_atomic_under_crashes_and_keeps_application_records() {
     let (base, restated) = checkpoint_from_peer();
     let height = base.checkpoint.height();
     let (mut before, mut after) = (0, 0);
@@ -509,7 +512,7 @@ fn installing_a_peer_snapshot_is_atomic_under_crashes_and_keeps_all_notes() {
             let (mut history, ..) = ConsensusHistory::open(disk.clone(), journal(SEGMENT_BYTES), config())
                 .expect("a new journal");
             for height in 1..=3 {
-                history.append_note(&note(height)).expect("the disk works");
+                history.append_note(&application_record(height)).expect("the disk works");
             }
             history.sync().expect("the disk works");
             disk.fail_after(fails_after);
@@ -518,7 +521,7 @@ fn installing_a_peer_snapshot_is_atomic_under_crashes_and_keeps_all_notes() {
             disk.crash(UnsyncedDataLoss::Prefix(torn));
             let (history, core, recovered) = ConsensusHistory::open(disk, journal(SEGMENT_BYTES), config())
                 .unwrap_or_else(|error| panic!("after {fails_after} operations: {error}"));
-            assert_eq!(recovered.notes, (1..=3).map(note).collect::<Vec<_>>());
+            assert_eq!(recovered.notes, (1..=3).map(application_record).collect::<Vec<_>>());
             match recovered.base {
                 Some(found) => {
                     after += 1;
@@ -540,7 +543,7 @@ fn installing_a_peer_snapshot_is_atomic_under_crashes_and_keeps_all_notes() {
 #[test]
 fn a_checkpoint_record_never_lowers_the_signed_view_and_later_records_override_it() {
     let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
-    let mut replica = run(&disk, &mut seen, 0..10).expect("the disk works");
+    let mut replica = run_solo_replica(&disk, &mut seen, 0..10).expect("the disk works");
     let (signed, locked) = (replica.core.signed_view(), replica.core.high_qc().get().view);
     let (base, restated) = checkpoint_from_peer();
     assert!(base.checkpoint.height() > replica.height);
@@ -566,7 +569,7 @@ fn a_checkpoint_record_never_lowers_the_signed_view_and_later_records_override_i
 /// A `Forgotten` record marks a view in which a signed message is missing from the journal. It is pruned with
 /// the old segments, so the checkpoint record must preserve it.
 #[test]
-fn a_checkpoint_record_preserves_the_lost_journal_marker() {
+fn a_checkpoint_record_remembers_that_a_signed_message_was_lost() {
     let disk = MemoryDisk::default();
     let (mut history, ..) =
         ConsensusHistory::open(disk.clone(), journal(SEGMENT_BYTES), config()).expect("a new journal");
@@ -583,9 +586,9 @@ fn a_checkpoint_record_preserves_the_lost_journal_marker() {
 }
 
 #[test]
-fn after_a_gap_replay_starts_from_a_checkpoint_above_the_gap() {
+fn replay_starts_from_an_installed_checkpoint_if_blocks_below_it_are_missing() {
     let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
-    let mut replica = run(&disk, &mut seen, 0..10).expect("the disk works");
+    let mut replica = run_solo_replica(&disk, &mut seen, 0..10).expect("the disk works");
     let (base, restated) = checkpoint_from_peer();
     replica.history.install(base.checkpoint.clone(), &base.snapshot, &restated).expect("the disk works");
     let height = base.checkpoint.height();
@@ -607,7 +610,7 @@ fn after_a_gap_replay_starts_from_a_checkpoint_above_the_gap() {
 }
 
 #[test]
-fn a_note_written_after_two_staged_snapshots_is_kept_in_either_checkpoint_record() {
+fn an_application_record_written_after_two_snapshots_is_kept_with_either_checkpoint() {
     let (given, restated) = checkpoint_from_peer();
     for second_follows in [false, true] {
         let disk = MemoryDisk::default();
@@ -615,14 +618,18 @@ fn a_note_written_after_two_staged_snapshots_is_kept_in_either_checkpoint_record
             ConsensusHistory::open(disk.clone(), journal(SEGMENT_BYTES), config()).expect("a new journal");
         history.install(given.checkpoint.clone(), &given.snapshot, &restated).expect("the disk works");
         let (first, second) = (given.checkpoint.height(), given.checkpoint.height().next());
-        history.append_note(&note(1)).expect("the disk works");
-        history.stage_snapshot(first, given.snapshot.clone(), vec![note(0), note(1)]);
-        history.append_note(&note(2)).expect("the disk works");
-        history.stage_snapshot(second, given.snapshot.clone(), vec![note(2)]);
-        history.append_note(&note(3)).expect("the disk works");
+        history.append_note(&application_record(1)).expect("the disk works");
+        history.stage_snapshot(
+            first,
+            given.snapshot.clone(),
+            vec![application_record(0), application_record(1)],
+        );
+        history.append_note(&application_record(2)).expect("the disk works");
+        history.stage_snapshot(second, given.snapshot.clone(), vec![application_record(2)]);
+        history.append_note(&application_record(3)).expect("the disk works");
         assert_eq!(history.write_stable_checkpoint(given.checkpoint.clone(), &restated), Ok(true));
-        history.append_note(&note(4)).expect("the disk works");
-        let mut expected: Vec<_> = (0..=4).map(note).collect();
+        history.append_note(&application_record(4)).expect("the disk works");
+        let mut expected: Vec<_> = (0..=4).map(application_record).collect();
         if second_follows {
             // Do what `stable` does when a certificate for that height arrives.
             let named = history.pending_snapshots.pop_front().expect("the second snapshot is still staged");
@@ -642,7 +649,7 @@ fn a_note_written_after_two_staged_snapshots_is_kept_in_either_checkpoint_record
 #[test]
 fn an_entry_of_an_unknown_kind_is_an_error() {
     let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
-    let mut replica = run(&disk, &mut seen, 0..3).expect("the disk works");
+    let mut replica = run_solo_replica(&disk, &mut seen, 0..3).expect("the disk works");
     replica.history.journal.append(9, b"what a later program signs").expect("the disk works");
     replica.history.sync().expect("the disk works");
     drop(replica);

@@ -1,7 +1,7 @@
 //! Tests of observed states, manual changes, unanswered plans and halts (FOLD-S1 to FOLD-S10), from the log
 //! through to the plans.
 
-use super::{DagFleetFixture, EXAMPLE, NONE, genesis};
+use super::{DagFleetFixture, EXAMPLE, NO_PLANS, genesis};
 use crate::tests::cycle_for_genesis;
 use quorate_documents::{
     fixtures::{agent_key, operator_keys, replica_keys},
@@ -23,12 +23,12 @@ use quorate_types::{CycleNumber, Millis, SecretKey, TargetId};
 const RUNNING: TargetReadResult = TargetReadResult::State(DesiredState::Running {});
 const PAUSED: TargetReadResult = TargetReadResult::State(DesiredState::Paused {});
 
-fn id(dag: &str) -> TargetId {
+fn dag_target_id(dag: &str) -> TargetId {
     TargetId::new(format!("airflow/dag/{dag}")).expect("a valid name")
 }
 
 fn expected_pause_plan(dag: &str) -> [String; 1] {
-    [format!("{} paused", id(dag))]
+    [format!("{} paused", dag_target_id(dag))]
 }
 
 /// Returns the example policy as TOML, with a one-minute cooldown and with the TOML lines in `keys` appended
@@ -44,13 +44,13 @@ impl DagFleetFixture {
 
     fn newest_plan(&self, dag: &str) -> Plan {
         let mut plans = self.state().newest_plans().map(|plan| plan.document());
-        plans.find(|plan| plan.target == id(dag)).expect("the DAG has a plan").clone()
+        plans.find(|plan| plan.target == dag_target_id(dag)).expect("the DAG has a plan").clone()
     }
 
     fn observation(&mut self, dag: &str, found: TargetReadResult) -> TargetObservation {
         self.counter += 1;
         TargetObservation {
-            seq: self.state().newest_seq(&id(dag)).expect("it exists"),
+            seq: self.state().newest_seq(&dag_target_id(dag)).expect("it exists"),
             at: self.now(),
             found,
         }
@@ -60,8 +60,12 @@ impl DagFleetFixture {
     /// the target as a result, or "refused" if the report is rejected.
     fn report(&mut self, dag: &str, observation: TargetObservation, key: &SecretKey) -> Vec<&'static str> {
         let (cluster, known) = (self.cluster.committee.cluster(), self.cluster.outputs[0].changes.len());
-        let report =
-            StateReport { v: 1, cluster, at: observation.at, targets: [(id(dag), observation)].into() };
+        let report = StateReport {
+            v: 1,
+            cluster,
+            at: observation.at,
+            targets: [(dag_target_id(dag), observation)].into(),
+        };
         self.commit_command(ControlCommand::StateReport { envelope: report.sign(key).to_json() });
         let name = |change: &FoldChange| {
             if let FoldChange::Target { fact, .. } = change { (&**fact).into() } else { "refused" }
@@ -69,7 +73,7 @@ impl DagFleetFixture {
         self.cluster.outputs[0].changes[known..].iter().map(name).collect()
     }
 
-    fn observe(&mut self, dag: &str, found: TargetReadResult) -> Vec<&'static str> {
+    fn report_dag_state(&mut self, dag: &str, found: TargetReadResult) -> Vec<&'static str> {
         let observation = self.observation(dag, found);
         self.report(dag, observation, &agent_key())
     }
@@ -78,7 +82,7 @@ impl DagFleetFixture {
         let seen = [(operator_keys()[operator].public().id(), 0)].into();
         self.commit_operator_request(
             &[operator],
-            OperatorAction::Resume { targets: TargetSelection::These([id(dag)].into()), seen },
+            OperatorAction::Resume { targets: TargetSelection::These([dag_target_id(dag)].into()), seen },
         );
     }
 
@@ -104,16 +108,19 @@ impl DagFleetFixture {
 #[test]
 fn planning_starts_from_the_observed_state_and_only_a_later_change_starts_the_cooldown() {
     let mut fleet = DagFleetFixture::from_genesis(&genesis(EXAMPLE, "a b"));
-    assert_eq!([fleet.observe("a", PAUSED), fleet.observe("b", RUNNING)], [["observed"], ["observed"]]);
-    assert_eq!(fleet.observe("b", RUNNING), NONE);
+    assert_eq!(
+        [fleet.report_dag_state("a", PAUSED), fleet.report_dag_state("b", RUNNING)],
+        [["observed"], ["observed"]]
+    );
+    assert_eq!(fleet.report_dag_state("b", RUNNING), NO_PLANS);
     assert_eq!(fleet.run_window_with_failures(&[("a", 3), ("b", 3)]), expected_pause_plan("b"));
-    assert_eq!(fleet.observe("a", RUNNING), ["changed_by_hand"]);
-    assert_eq!(fleet.keep_failing(&["a"], 6), NONE);
+    assert_eq!(fleet.report_dag_state("a", RUNNING), ["changed_by_hand"]);
+    assert_eq!(fleet.keep_failing(&["a"], 6), NO_PLANS);
     assert_eq!(fleet.keep_failing(&["a"], 1), expected_pause_plan("a"));
 }
 
 #[test]
-fn an_observation_counts_only_if_it_is_fresh_signed_by_a_bound_key_and_newer_than_the_receipt() {
+fn a_state_report_counts_only_if_it_is_fresh_signed_by_the_agent_and_newer_than_its_receipt() {
     let mut fleet = DagFleetFixture::from_genesis(&genesis(EXAMPLE, "a"));
     let before_the_plan = fleet.observation("a", RUNNING);
     assert_eq!(fleet.report("a", before_the_plan, &replica_keys()[0]), ["refused"]);
@@ -123,22 +130,22 @@ fn an_observation_counts_only_if_it_is_fresh_signed_by_a_bound_key_and_newer_tha
         TargetObservation { seq: CycleNumber::ZERO, ..fresh },
         TargetObservation { at: before_the_plan.at, ..fresh },
     ] {
-        assert_eq!(fleet.report("a", old, &agent_key()), NONE);
+        assert_eq!(fleet.report("a", old, &agent_key()), NO_PLANS);
     }
     fleet.run_idle_windows(13);
     assert_eq!(fleet.report("a", fresh, &agent_key()), ["refused"]);
     let mut earlier_rules =
         DagFleetFixture::from_genesis(&Genesis { rules: Rules::Two, ..genesis(EXAMPLE, "a") });
-    assert_eq!(earlier_rules.observe("a", PAUSED), ["refused"]);
+    assert_eq!(earlier_rules.report_dag_state("a", PAUSED), ["refused"]);
 }
 
 #[test]
-fn reaching_the_desired_state_of_an_unanswered_plan_is_not_a_manual_change() {
+fn reaching_the_desired_state_of_a_plan_without_a_receipt_is_not_a_manual_change() {
     let mut fleet = DagFleetFixture::from_genesis(&genesis(EXAMPLE, "a"));
-    fleet.observe("a", RUNNING);
+    fleet.report_dag_state("a", RUNNING);
     fleet.is_agent_down = true;
     assert_eq!(fleet.run_window_with_failures(&[("a", 3)]), expected_pause_plan("a"));
-    assert_eq!(fleet.observe("a", PAUSED), ["observed"]);
+    assert_eq!(fleet.report_dag_state("a", PAUSED), ["observed"]);
 }
 
 #[test]
@@ -147,17 +154,17 @@ fn a_dag_that_a_person_has_resumed_is_paused_again_only_for_new_failures() {
     assert_eq!(fleet.run_window_with_failures(&[("a", 3)]), expected_pause_plan("a"));
     assert_eq!(
         fleet.run_window_with_failures(&[("a", 4)]),
-        NONE,
+        NO_PLANS,
         "tasks that were already running still fail"
     );
-    fleet.observe("a", RUNNING);
+    fleet.report_dag_state("a", RUNNING);
     fleet.run_idle_windows(9);
-    assert_eq!(fleet.run_window_with_failures(&[("a", 2)]), NONE);
+    assert_eq!(fleet.run_window_with_failures(&[("a", 2)]), NO_PLANS);
     assert_eq!(fleet.run_window_with_failures(&[("a", 1)]), expected_pause_plan("a"));
 }
 
 #[test]
-fn a_pause_stays_although_more_tasks_fail_after_it() {
+fn a_dag_stays_paused_although_more_tasks_fail_after_the_pause() {
     let policy = short_cooldown_policy("").replace("\"30m\"", "\"1m\"");
     for (rules, expected) in [(Rules::Two, &["airflow/dag/a running"][..]), (Rules::Three, &[])] {
         let mut fleet = DagFleetFixture::from_genesis(&Genesis { rules, ..genesis(&policy, "a") });
@@ -173,8 +180,8 @@ fn only_a_policy_that_opts_in_undoes_a_manual_pause() {
             &short_cooldown_policy(keys).replace("pause = true\ncool", "resume = true\ncool"),
             "a",
         ));
-        fleet.observe("a", RUNNING);
-        fleet.observe("a", PAUSED);
+        fleet.report_dag_state("a", RUNNING);
+        fleet.report_dag_state("a", PAUSED);
         assert_eq!(fleet.keep_failing(&["a"], 9), expected);
     }
 }
@@ -185,9 +192,9 @@ fn a_target_that_was_paused_before_it_was_added_stays_paused() {
         genesis(&short_cooldown_policy("").replace("pause = true\ncool", "resume = true\ncool"), "a");
     created.targets[0].kind = TargetKind::Switch { initially_paused: true };
     let mut fleet = DagFleetFixture::from_genesis(&created);
-    assert_eq!(fleet.keep_failing(&["a"], 2), NONE);
-    fleet.observe("a", PAUSED);
-    assert_eq!(fleet.keep_failing(&["a"], 9), NONE);
+    assert_eq!(fleet.keep_failing(&["a"], 2), NO_PLANS);
+    fleet.report_dag_state("a", PAUSED);
+    assert_eq!(fleet.keep_failing(&["a"], 9), NO_PLANS);
 }
 
 #[test]
@@ -196,11 +203,11 @@ fn a_target_that_keeps_being_reset_gets_no_plan_until_its_owner_resumes_it() {
     let mut fleet = DagFleetFixture::from_genesis(&created);
     for _ in 0..3 {
         assert_eq!(fleet.keep_failing(&["a"], 9), expected_pause_plan("a"));
-        fleet.observe("a", RUNNING);
+        fleet.report_dag_state("a", RUNNING);
     }
     fleet.restart(&created);
     fleet.resume(1, "a");
-    assert_eq!(fleet.keep_failing(&["a"], 9), NONE);
+    assert_eq!(fleet.keep_failing(&["a"], 9), NO_PLANS);
     fleet.resume(0, "a");
     assert_eq!(fleet.keep_failing(&["a"], 1), expected_pause_plan("a"));
 }
@@ -210,7 +217,7 @@ fn a_plan_between_two_manual_resets_does_not_clear_the_reset_count() {
     let mut fleet = DagFleetFixture::from_genesis(&genesis(&short_cooldown_policy(""), "a"));
     for resets in 1..=2 {
         assert_eq!(fleet.keep_failing(&["a"], 9), expected_pause_plan("a"));
-        fleet.observe("a", RUNNING);
+        fleet.report_dag_state("a", RUNNING);
         fleet.is_agent_down = true;
         assert_eq!(fleet.keep_failing(&["a"], 9), expected_pause_plan("a"));
         fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Refused { why: Refusal::Precondition });
@@ -224,11 +231,11 @@ fn a_template_halts_when_people_undo_three_of_its_plans() {
     let created = genesis(EXAMPLE, "a b c d e");
     let mut fleet = DagFleetFixture::from_genesis(&created);
     assert_eq!(fleet.keep_failing(&["a", "b", "c"], 1).len(), 3);
-    fleet.observe("a", RUNNING);
-    fleet.observe("b", RUNNING);
+    fleet.report_dag_state("a", RUNNING);
+    fleet.report_dag_state("b", RUNNING);
     assert_eq!(fleet.keep_failing(&["d"], 1), expected_pause_plan("d"));
-    fleet.observe("c", RUNNING);
-    assert_eq!(fleet.keep_failing(&["e"], 2), NONE);
+    fleet.report_dag_state("c", RUNNING);
+    assert_eq!(fleet.keep_failing(&["e"], 2), NO_PLANS);
     fleet.restart(&created);
     assert_eq!(Vec::from_iter(fleet.state().halted_templates().keys()), ["keeps-failing"]);
     fleet.resume(0, "b");
@@ -266,7 +273,7 @@ fn a_withdrawn_plan_is_reissued_as_soon_as_its_agent_is_back() {
     assert_eq!(fleet.run_window_with_failures(&[("a", 3)]), expected_pause_plan("a"));
     fleet.run_idle_windows(15);
     assert_eq!(fleet.state().operations().target(0).map(TargetControls::mode), Some(Mode::Hold));
-    fleet.observe("a", RUNNING);
+    fleet.report_dag_state("a", RUNNING);
     assert_eq!(fleet.run_window_with_failures(&[]), expected_pause_plan("a"));
 }
 
@@ -278,11 +285,11 @@ fn a_withdrawn_plan_that_was_applied_counts_as_in_flight_and_its_receipt_reinsta
     assert_eq!(fleet.run_window_with_failures(&[("a", 3)]), expected_pause_plan("a"));
     fleet.run_idle_windows(15);
     let logged = fleet.newest_plan("a").issued_at;
-    assert_eq!(fleet.observe("a", PAUSED), ["observed"]);
+    assert_eq!(fleet.report_dag_state("a", PAUSED), ["observed"]);
     let counts_from = fleet.state().target(0).map(|target| target.recent_plans[0].at);
     assert!(counts_from >= Some(logged.plus(Millis::from_secs(150))));
-    assert!(fleet.observe("a", PAUSED).is_empty());
-    assert_eq!(fleet.run_window_with_failures(&[("b", 3)]), NONE);
+    assert!(fleet.report_dag_state("a", PAUSED).is_empty());
+    assert_eq!(fleet.run_window_with_failures(&[("b", 3)]), NO_PLANS);
     fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Applied {});
     assert_eq!(fleet.state().operations().target(0).map(TargetControls::mode), Some(Mode::Act));
 }
@@ -297,7 +304,7 @@ fn a_target_that_cannot_be_changed_backs_off_for_longer_each_time() {
         let until = fleet.state().target_view(0).and_then(|belief| belief.restraints.backoff_until);
         assert_eq!(until, fleet.state().now().map(|now| now.plus(Millis::from_secs(seconds))));
     }
-    assert_eq!(fleet.keep_failing(&["a"], 14), NONE);
+    assert_eq!(fleet.keep_failing(&["a"], 14), NO_PLANS);
 }
 
 #[test]

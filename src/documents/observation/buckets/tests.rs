@@ -138,7 +138,7 @@ proptest! {
     }
 
     #[test]
-    fn buckets_add_up_to_the_same_in_any_order_and_grouping(
+    fn adding_histograms_is_commutative_and_associative(
         groups in prop::collection::vec((0_i8..=12, any_values()), 1..6),
         most in 2_usize..40,
     ) {
@@ -187,37 +187,43 @@ mod exact {
         buckets.with_extremes(values.len() as u64, extreme(f64::min), extreme(f64::max))
     }
 
-    fn p90(buckets: &Buckets, count: u64) -> String {
+    fn format_p90_range(buckets: &Buckets, count: u64) -> String {
         let (low, high) = buckets.quantile_range(900, count).expect("it has values");
         Interval::between(low, high).to_string()
     }
 
     #[test]
     fn the_minimum_and_maximum_narrow_a_bucket() {
-        assert_eq!(p90(&histogram(&DEFAULT_BOUNDS, &[0.01, 0.03], true), 2), "0.01..0.03");
-        assert_eq!(p90(&histogram(&DEFAULT_BOUNDS, &[0.01, 0.03], false), 2), "0..5");
-        assert_eq!(p90(&histogram(&DEFAULT_BOUNDS, &[290_000.0, 310_000.0], true), 2), "290000..310000");
-        assert_eq!(p90(&histogram(&DEFAULT_BOUNDS, &[290_000.0, 310_000.0], false), 2), "more than 10000");
-        assert_eq!(p90(&histogram(&[], &[2.0, 3.0], true), 2), "2..3");
+        assert_eq!(format_p90_range(&histogram(&DEFAULT_BOUNDS, &[0.01, 0.03], true), 2), "0.01..0.03");
+        assert_eq!(format_p90_range(&histogram(&DEFAULT_BOUNDS, &[0.01, 0.03], false), 2), "0..5");
+        assert_eq!(
+            format_p90_range(&histogram(&DEFAULT_BOUNDS, &[290_000.0, 310_000.0], true), 2),
+            "290000..310000"
+        );
+        assert_eq!(
+            format_p90_range(&histogram(&DEFAULT_BOUNDS, &[290_000.0, 310_000.0], false), 2),
+            "more than 10000"
+        );
+        assert_eq!(format_p90_range(&histogram(&[], &[2.0, 3.0], true), 2), "2..3");
         assert_eq!(histogram(&[], &[2.0, 3.0], false).quantile_range(900, 2), None);
     }
 
     #[test]
     fn values_missing_from_the_buckets_widen_the_quantile_range() {
-        assert_eq!(p90(&histogram(&DEFAULT_BOUNDS, &[7.0; 9], false), 10), "5..10");
-        assert_eq!(p90(&histogram(&DEFAULT_BOUNDS, &[7.0; 5], false), 10), "more than 5");
+        assert_eq!(format_p90_range(&histogram(&DEFAULT_BOUNDS, &[7.0; 9], false), 10), "5..10");
+        assert_eq!(format_p90_range(&histogram(&DEFAULT_BOUNDS, &[7.0; 5], false), 10), "more than 5");
     }
 
     #[test]
     fn changed_bounds_make_the_difference_of_cumulative_histograms_empty() {
         let (before, after) = (histogram(&[5.0], &[1.0], false), histogram(&[5.0], &[1.0, 7.0], false));
-        assert_eq!(p90(&after.increase_since(&before), 1), "more than 5");
+        assert_eq!(format_p90_range(&after.increase_since(&before), 1), "more than 5");
         assert!(histogram(&[6.0], &[1.0, 7.0], false).increase_since(&before).is_empty());
     }
 
     proptest! {
         #[test]
-        fn the_range_holds_the_true_quantile_of_histograms_with_any_bounds(
+        fn the_quantile_range_contains_the_true_quantile_for_any_bucket_bounds(
             points in vec((proptest::collection::btree_set(0_u16..400, 1..200), vec(0_u16..500, 1..200), any::<bool>()), 1..4),
             thousandths in prop_oneof![Just(500_u64), Just(900), Just(990)],
         ) {

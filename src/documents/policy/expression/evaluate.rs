@@ -87,7 +87,7 @@ impl Expression {
                 ExpressionStep::Choose => Some(evaluate_conditional(&taken)),
                 ExpressionStep::Not => match taken[..] {
                     [StepValue::Condition(truth)] => Some(StepValue::Condition(truth.not())),
-                    _ => first_unknown(&taken),
+                    _ => first_unknown_operand(&taken),
                 },
                 ExpressionStep::Negate
                 | ExpressionStep::Absolute
@@ -97,9 +97,8 @@ impl Expression {
                 | ExpressionStep::Divide
                 | ExpressionStep::Min(_)
                 | ExpressionStep::Max(_)
-                | ExpressionStep::Compare(_) => {
-                    first_unknown(&taken).or_else(|| evaluate_numeric(step, &numeric_operands(&taken)))
-                }
+                | ExpressionStep::Compare(_) => first_unknown_operand(&taken)
+                    .or_else(|| evaluate_numeric(step, &numeric_operands(&taken))),
             };
             let value = value.unwrap_or(StepValue::Unknown(at));
             values.push(value);
@@ -115,7 +114,7 @@ impl Expression {
     }
 }
 
-fn first_unknown(operands: &[StepValue]) -> Option<StepValue> {
+fn first_unknown_operand(operands: &[StepValue]) -> Option<StepValue> {
     operands.iter().copied().find(|operand| matches!(operand, StepValue::Unknown(_)))
 }
 
@@ -136,7 +135,7 @@ fn evaluate_logical(operands: &[StepValue], decides: Truth) -> StepValue {
     }
     let all_else = operands.iter().all(|operand| *operand == StepValue::Condition(decides.not()));
     let joined = if all_else { decides.not() } else { Truth::Some };
-    first_unknown(operands).unwrap_or(StepValue::Condition(joined))
+    first_unknown_operand(operands).unwrap_or(StepValue::Condition(joined))
 }
 
 fn evaluate_conditional(operands: &[StepValue]) -> StepValue {

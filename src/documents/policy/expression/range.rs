@@ -84,7 +84,7 @@ impl ValueRange {
     }
 
     pub(super) fn times(self, other: Self) -> Option<Self> {
-        self.apply_at_corners(other, |one, other| {
+        self.apply_to_endpoints(other, |one, other| {
             // Multiplying by the integer part of one factor is exact. Only the product with the fractional
             // part is rounded.
             let (whole, rest) = (one / NANOS_PER_UNIT, one % NANOS_PER_UNIT);
@@ -103,7 +103,7 @@ impl ValueRange {
         if low <= 0 && high >= 0 {
             return None;
         }
-        self.apply_at_corners(other, |one, other| {
+        self.apply_to_endpoints(other, |one, other| {
             let whole = one.checked_div(other)?.checked_mul(NANOS_PER_UNIT)?;
             let rest = one.checked_rem(other)?.checked_mul(NANOS_PER_UNIT)?;
             Some((
@@ -128,7 +128,11 @@ impl ValueRange {
 
     /// Applies a binary operation whose minimum and maximum occur at the endpoints of the two ranges. `of`
     /// takes one endpoint of each range, and returns the result rounded down and rounded up.
-    fn apply_at_corners(self, other: Self, of: impl Fn(i128, i128) -> Option<(i128, i128)>) -> Option<Self> {
+    fn apply_to_endpoints(
+        self,
+        other: Self,
+        of: impl Fn(i128, i128) -> Option<(i128, i128)>,
+    ) -> Option<Self> {
         let ((low, high), (other_low, other_high)) = (self.bounds_in_nanos(), other.bounds_in_nanos());
         let mut range: Option<(i128, i128)> = None;
         for (one, other) in [(low, other_low), (low, other_high), (high, other_low), (high, other_high)] {

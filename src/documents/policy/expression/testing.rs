@@ -9,7 +9,7 @@ pub(super) fn integer_quantity(number: i64) -> Quantity {
     Quantity::from_i64(number)
 }
 
-pub(super) fn names(names: &[&str]) -> Vec<String> {
+pub(super) fn series_names(names: &[&str]) -> Vec<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
 }
 
@@ -87,6 +87,6 @@ pub fn any_expression() -> impl Strategy<Value = Expression> {
         let steps =
             [reads(0), reads(1), reads(2), vec![ExpressionStep::All(3)], steps, vec![ExpressionStep::Any(2)]]
                 .concat();
-        Expression::new(names(&["a", "b", "c"]), steps).ok()
+        Expression::new(series_names(&["a", "b", "c"]), steps).ok()
     })
 }

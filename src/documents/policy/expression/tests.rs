@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::{
     Comparison, Expression, ExpressionStep, StepValue, Truth, ValueRange,
-    testing::{any_expression, integer_quantity, names},
+    testing::{any_expression, integer_quantity, series_names},
 };
 use quorate_types::Quantity;
 
@@ -29,7 +29,7 @@ fn starvation_expression() -> Expression {
         ExpressionStep::Not,
         ExpressionStep::All(3),
     ];
-    Expression::new(names(&["backlog", "done", "started"]), steps).expect("the expression is valid")
+    Expression::new(series_names(&["backlog", "done", "started"]), steps).expect("the expression is valid")
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn an_expression_is_formatted_with_minimal_parentheses() {
         ],
     ]
     .concat();
-    let expression = Expression::new(names(&["x"]), steps).expect("the expression is valid");
+    let expression = Expression::new(series_names(&["x"]), steps).expect("the expression is valid");
     assert_eq!(expression.text(), "!((x - (x - x)) * -x <= -2)");
 }
 
@@ -136,7 +136,7 @@ type InvalidExpressionCase =
     (&'static str, &'static [&'static str], Vec<ExpressionStep>, usize, &'static str);
 
 #[test]
-fn an_invalid_expression_is_rejected_at_the_invalid_step() {
+fn the_error_for_an_invalid_expression_points_at_the_invalid_operation() {
     use ExpressionStep::{Absolute, Add, All, Any, Compare, Divide, Input, Negate, Number};
     let (x, zero, five) = (|| Input(0), || Number(integer_quantity(0)), || Number(integer_quantity(5)));
     let more = || Compare(Comparison::More);
@@ -172,7 +172,7 @@ fn an_invalid_expression_is_rejected_at_the_invalid_step() {
         ("too long", &["x"], vec![x(); 129], 128, "at most 128 parts"),
     ];
     for (name, series, steps, at, why) in rows {
-        let error = Expression::new(names(series), steps).expect_err(name);
+        let error = Expression::new(series_names(series), steps).expect_err(name);
         assert!(error.at == at && error.why.contains(why), "{name}: {error:?}");
     }
 }

@@ -65,9 +65,9 @@ fn departing_and_joining_owners_count_only_for_the_root_that_lists_them() {
 
 #[test]
 fn an_invalid_successor_root_is_rejected_even_if_signed() {
-    type Change = fn(&mut Root);
+    type RootMutation = fn(&mut Root);
     let expected = Epoch::new(2);
-    let cases: [(&str, Change, Option<RootError>); 9] = [
+    let cases: [(&str, RootMutation, Option<RootError>); 9] = [
         (
             "a skipped epoch",
             |root| root.epoch = Epoch::new(3),

@@ -121,11 +121,11 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeSet;
 
 use self::{
-    motions::Motions,
+    motions::PendingOperatorVotes,
     observer_record::{ObserverRecord, exempt_broken_links},
-    patterns::FreshObservers,
+    patterns::RecentObservers,
     record::ReplicaRecord,
-    standby::StandbyRoots,
+    standby::PresignedRootQueue,
     threat::ThreatLevelTracker,
 };
 use crate::{
@@ -172,8 +172,8 @@ pub struct ConductState {
     /// The agreed time at which conduct was last evaluated.
     evaluated_at: Option<UnixMillis>,
     threat: ThreatLevelTracker,
-    standby: StandbyRoots,
-    motions: Motions,
+    standby: PresignedRootQueue,
+    motions: PendingOperatorVotes,
     /// The running drill, or the most recent one.
     drill: Option<DrillRecord>,
     /// The number of conduct evaluations that must pass before the next fault-injection drill may start.
@@ -205,8 +205,8 @@ impl ConductState {
             records: vec![ReplicaRecord::default(); size.replicas()],
             evaluated_at: None,
             threat: ThreatLevelTracker::default(),
-            standby: StandbyRoots::default(),
-            motions: Motions::default(),
+            standby: PresignedRootQueue::default(),
+            motions: PendingOperatorVotes::default(),
             drill: None,
             drill_cooldown: 0,
         }
@@ -273,7 +273,7 @@ impl ConductState {
     ) -> Result<Vec<ConductFact>, StatementRefusal> {
         let (signed, excused) = (statement.signed, self.exempt_replicas());
         let observer = signed.header.observer;
-        if !signed.verifies(committee) {
+        if !signed.has_valid_signature(committee) {
             return Err(StatementRefusal::Refused(ReportRefusal::BadSignature)); // COND-S2
         }
         let testimony = &mut self.observers[observer.as_usize()];
@@ -341,7 +341,7 @@ impl ConductState {
         let (now, excused, mut facts) = (attendance.now, self.exempt_replicas(), Vec::new());
         let elapsed = self.evaluated_at.replace(now).map_or(Millis::ZERO, |before| now.since(before));
         exempt_broken_links(&mut self.observers, self.size);
-        let jury = FreshObservers::new(&self.observers, self.size, &self.settings);
+        let jury = RecentObservers::new(&self.observers, self.size, &self.settings);
         for (replica, record) in self.size.indices().zip(&mut self.records) {
             record.advance_time(elapsed, now, &self.settings);
             // COND-P5, COND-D3
@@ -350,12 +350,12 @@ impl ConductState {
                 attendance.reported.contains(&replica),
                 attendance.outlying.contains(&replica),
             );
-            let found = jury.patterns(replica, &record.logged, &record.patterns, now);
-            facts.extend(record.set_patterns(replica, found));
+            let found = jury.detect_misbehaviour(replica, &record.logged, &record.patterns, now);
+            facts.extend(record.set_misbehaviour_patterns(replica, found));
             record.update_standing(jury.has_seen_votes(replica), attendance.window);
         }
         self.observers.iter_mut().for_each(ObserverRecord::decay); // COND-S4
-        self.motions.expire(now);
+        self.motions.drop_expired_signatures(now);
         facts.extend(self.update_drill(attendance));
         self.update_responses(&mut facts);
         facts.extend(self.threat.update(self.indicated_threat_level(), now, self.describe_suspects()));
@@ -375,31 +375,31 @@ impl ConductState {
         let distrusted = first(|record| record.is_distrusted().then(|| record.standing().into())); // COND-R2
         let quarantined = first(|record| record.quarantined_since().map(UnixMillis::as_millis)); // COND-R3
         for (replica, record) in self.size.indices().zip(&mut self.records) {
-            let mut responses = record.independent_responses();
+            let mut responses = record.penalties_from_own_record();
             responses.extend(distrusted.contains(&replica).then_some(ConductResponse::LessInfluence));
             responses.extend(quarantined.contains(&replica).then_some(ConductResponse::Quarantine));
-            facts.extend(record.set_responses(replica, responses, self.settings.respond));
+            facts.extend(record.set_penalties(replica, responses, self.settings.respond));
         }
     }
 
-    fn suspects(&self) -> impl Iterator<Item = (ReplicaIndex, &ReplicaRecord)> {
+    fn suspect_replicas(&self) -> impl Iterator<Item = (ReplicaIndex, &ReplicaRecord)> {
         self.indexed_records().filter(|(_, record)| record.is_suspect())
     }
 
     /// Returns the cluster-wide threat level that follows from the replicas that are currently misbehaving or
     /// quarantined, before hysteresis is applied (COND-T1).
     fn indicated_threat_level(&self) -> ThreatLevel {
-        match self.suspects().count() {
+        match self.suspect_replicas().count() {
             0 => ThreatLevel::Low,
             suspects if suspects > self.size.faults() => ThreatLevel::Critical,
-            _ if self.suspects().any(|(_, record)| record.is_hostile()) => ThreatLevel::High,
+            _ if self.suspect_replicas().any(|(_, record)| record.is_hostile()) => ThreatLevel::High,
             _ => ThreatLevel::Medium,
         }
     }
 
     fn describe_suspects(&self) -> Vec<String> {
-        self.suspects()
-            .map(|(replica, record)| format!("{replica} {}", record.reasons().join(", ")))
+        self.suspect_replicas()
+            .map(|(replica, record)| format!("{replica} {}", record.penalty_reasons().join(", ")))
             .collect()
     }
 
@@ -422,11 +422,13 @@ impl ConductState {
             Motion::Lift { replica } => record(replica).and_then(|record| {
                 require(
                     !record.is_at_proof_limit(),
-                    format!("{replica} has too many offences in this epoch for its restrictions to be lifted: \
-                         replace its key"),
+                    format!(
+                        "{replica} has too many offences in this epoch for its restrictions to be lifted: \
+                         replace its key"
+                    ),
                 )?;
                 require(
-                    record.has_anything_to_lift(),
+                    record.has_any_penalty(),
                     format!("{replica} has full standing and no restrictions to lift"),
                 )
             }),
@@ -442,8 +444,10 @@ impl ConductState {
                     let Operator { name, owner, .. } = operator;
                     let runs =
                         |replica: &ReplicaIndex| parties.operators.owner_of(*replica) == Some(owner.as_str());
-                    let why = format!("{name} acts for {owner}, who runs none of the drill's replicas; only an operator \
-                         of an owner that runs one of them may sign for the drill");
+                    let why = format!(
+                        "{name} acts for {owner}, who runs none of the drill's replicas; only an operator \
+                         of an owner that runs one of them may sign for the drill"
+                    );
                     require(drill.replicas.iter().any(runs), why) // COND-M1
                 })
             }
@@ -477,8 +481,8 @@ impl ConductState {
         now: Option<UnixMillis>,
     ) -> Vec<ConductFact> {
         let (now, mut facts) = (now.unwrap_or_default(), Vec::new());
-        self.motions.expire(now);
-        if !self.motions.sign(motion, request, parties.operators) {
+        self.motions.drop_expired_signatures(now);
+        if !self.motions.record_signature(motion, request, parties.operators) {
             return facts;
         }
         match motion {
@@ -494,7 +498,9 @@ impl ConductState {
                 }
             }
             // COND-M2
-            Motion::Lift { replica } => facts.extend(self.records[replica.as_usize()].lift(*replica)),
+            Motion::Lift { replica } => {
+                facts.extend(self.records[replica.as_usize()].restore_standing(*replica));
+            }
             Motion::Quarantine { replica } => {
                 self.records[replica.as_usize()].quarantine(now, &self.settings);
             }
@@ -574,8 +580,8 @@ impl ConductState {
     /// Records that a pre-signed root has ended the epoch to switch the consensus protocol. `next` is the
     /// committee of the next epoch (COND-T4).
     pub(super) fn record_switch(&mut self, next: &Committee, now: UnixMillis) -> ConductFact {
-        self.standby.record_switch(now);
-        self.threat.record_switch((next.epoch(), next.protocol()), now, self.describe_suspects())
+        self.standby.record_protocol_switch(now);
+        self.threat.record_protocol_switch((next.epoch(), next.protocol()), now, self.describe_suspects())
     }
 
     /// Clears the queue of pre-signed roots for protocol switches, after the first root in the queue was
@@ -605,7 +611,7 @@ impl ConductState {
         self.size = after.committee.size();
         self.observers = vec![ObserverRecord::default(); self.size.replicas()];
         if !self.standby.start_next_epoch(after.committee.root()) {
-            self.motions = Motions::default(); // COND-M1
+            self.motions = PendingOperatorVotes::default(); // COND-M1
         }
         self.end_drill(DrillEnd::EpochEnded);
         self.drill_cooldown = 0;

@@ -16,12 +16,12 @@ use quorate_types::{KeyId, UnixMillis};
 /// The pending vote of each operator: a proposed action on replicas, such as a quarantine, and the time at
 /// which the vote expires.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Motions(BTreeMap<KeyId, (Motion, UnixMillis)>);
+pub(super) struct PendingOperatorVotes(BTreeMap<KeyId, (Motion, UnixMillis)>);
 
-impl Motions {
+impl PendingOperatorVotes {
     /// Records an operator's signature for a proposed action. Returns whether the action now has enough
     /// signatures.
-    pub(super) fn sign(
+    pub(super) fn record_signature(
         &mut self,
         motion: &Motion,
         request: &VerifiedOperatorRequest,
@@ -39,7 +39,7 @@ impl Motions {
         self.0.retain(|_, (signed, _)| signed != motion);
     }
 
-    pub(super) fn expire(&mut self, now: UnixMillis) {
+    pub(super) fn drop_expired_signatures(&mut self, now: UnixMillis) {
         self.0.retain(|_, (_, until)| now <= *until);
     }
 

@@ -44,7 +44,7 @@ impl ObserverRecord {
         self.newest
     }
 
-    pub(super) const fn is_fresh(&self) -> bool {
+    pub(super) const fn has_recent_statement(&self) -> bool {
         self.fresh_for > 0
     }
 
@@ -124,7 +124,7 @@ pub(super) fn exempt_broken_links(testimonies: &mut [ObserverRecord], size: Comm
     };
     let misses = |observer: ReplicaIndex, peer| {
         let testimony = &testimonies[observer.as_usize()];
-        testimony.is_fresh() && testimony.silences.get(&peer) == Some(&SILENT_IN_LAST_TWO)
+        testimony.has_recent_statement() && testimony.silences.get(&peer) == Some(&SILENT_IN_LAST_TWO)
     };
     let is_an_end =
         |one: &ReplicaIndex| size.indices().any(|other| misses(*one, other) && misses(other, *one));

@@ -92,7 +92,10 @@ impl ConductState {
 
     fn reachability(&self) -> Reachability {
         Reachability(
-            self.observers.iter().map(|it| it.is_fresh().then(|| it.silent_peers().collect())).collect(),
+            self.observers
+                .iter()
+                .map(|it| it.has_recent_statement().then(|| it.silent_peers().collect()))
+                .collect(),
         )
     }
 }

@@ -74,7 +74,7 @@ impl IncidentCount {
 }
 
 /// The replicas whose statements about their peers are recent enough to be used in a conduct evaluation.
-pub(super) struct FreshObservers<'a> {
+pub(super) struct RecentObservers<'a> {
     /// For each replica with a recent conduct statement: its index, its counts about its peers, and the
     /// median number of messages that it recently received per peer.
     fresh: Vec<(ReplicaIndex, &'a ObserverRecord, u64)>,
@@ -82,7 +82,7 @@ pub(super) struct FreshObservers<'a> {
     settings: &'a ConductSettings,
 }
 
-impl<'a> FreshObservers<'a> {
+impl<'a> RecentObservers<'a> {
     /// Collects the observers whose conduct statements are recent enough to count. Returns `None` if there
     /// are fewer than f + 1 (rule COND-P5).
     pub(super) fn new(
@@ -90,14 +90,14 @@ impl<'a> FreshObservers<'a> {
         size: CommitteeSize,
         settings: &'a ConductSettings,
     ) -> Option<Self> {
-        let fresh = size.indices().zip(testimonies).filter(|(_, testimony)| testimony.is_fresh());
+        let fresh = size.indices().zip(testimonies).filter(|(_, testimony)| testimony.has_recent_statement());
         let fresh: Vec<_> =
             fresh.map(|(observer, testimony)| (observer, testimony, median_messages(testimony))).collect();
         (fresh.len() >= size.one_honest()).then_some(Self { fresh, size, settings })
     }
 
     /// Returns the kinds of repeated misbehaviour that a replica currently shows.
-    pub(super) fn patterns(
+    pub(super) fn detect_misbehaviour(
         &self,
         replica: ReplicaIndex,
         logged: &LoggedIncidents,

@@ -104,7 +104,7 @@ impl ReplicaRecord {
             || self.patterns.keys().any(|pattern| !pattern.is_passive())
     }
 
-    pub(super) fn has_anything_to_lift(&self) -> bool {
+    pub(super) fn has_any_penalty(&self) -> bool {
         self.standing() < FULL_STANDING || self.quarantines > 0 || !self.responses.is_empty()
     }
 
@@ -123,7 +123,7 @@ impl ReplicaRecord {
     /// (COND-G2).
     pub(super) fn check_admissible(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
         let has_enough = self.proofs.get(&claim.kind).is_some_and(|proofs| *proofs as usize >= MAX_PROOFS);
-        match self.counted.contains(&claim_digest(claim)) {
+        match self.counted.contains(&offence_digest(claim)) {
             true => Err(EvidenceRefusal::Duplicate),
             false if has_enough || self.is_at_proof_limit() => Err(EvidenceRefusal::Enough),
             false => Ok(()),
@@ -147,7 +147,7 @@ impl ReplicaRecord {
             self.quarantine(now, settings);
         }
         *self.proofs.entry(evidence.kind()).or_default() += 1;
-        self.counted.insert(claim_digest(&evidence.claim()));
+        self.counted.insert(offence_digest(&evidence.claim()));
         let (kind, epoch, digest) = (evidence.kind(), evidence.epoch(), evidence.digest());
         self.offences.push(LoggedOffence {
             kind,
@@ -217,7 +217,11 @@ impl ReplicaRecord {
 
     /// Replaces the patterns of misbehaviour that the replica shows. Returns an event for each pattern that
     /// started or ended.
-    pub(super) fn set_patterns(&mut self, replica: ReplicaIndex, found: Patterns) -> Vec<ConductFact> {
+    pub(super) fn set_misbehaviour_patterns(
+        &mut self,
+        replica: ReplicaIndex,
+        found: Patterns,
+    ) -> Vec<ConductFact> {
         let before = std::mem::replace(&mut self.patterns, found);
         if self.patterns.contains_key(&ConductPattern::Absent) {
             self.logged.unreported = 0; // Avoids a false lagging pattern when the replica is back up.
@@ -245,7 +249,7 @@ impl ReplicaRecord {
 
     /// Returns the measures against this replica that follow from its own record alone, regardless of other
     /// replicas (COND-R1, COND-R5).
-    pub(super) fn independent_responses(&self) -> BTreeSet<ConductResponse> {
+    pub(super) fn penalties_from_own_record(&self) -> BTreeSet<ConductResponse> {
         let is_noted = !self.patterns.is_empty();
         let is_lasting =
             is_noted && self.lost_to_patterns >= QUARANTINE_PROPOSAL_COST && self.quarantine.is_none();
@@ -260,7 +264,7 @@ impl ReplicaRecord {
 
     /// Replaces the measures against the replica, such as quarantine. Returns an event for each change to
     /// these measures or to the replica's standing.
-    pub(super) fn set_responses(
+    pub(super) fn set_penalties(
         &mut self,
         replica: ReplicaIndex,
         responses: BTreeSet<ConductResponse>,
@@ -277,7 +281,7 @@ impl ReplicaRecord {
             replica,
             response: *response,
             in_force: is_on || !response.needs_consent(),
-            reasons: self.reasons(),
+            reasons: self.penalty_reasons(),
         });
         is_new
             .then_some(ConductFact::Standing { replica, standing })
@@ -288,7 +292,7 @@ impl ReplicaRecord {
     }
 
     /// Returns human-readable reasons for the measures against the replica.
-    pub(super) fn reasons(&self) -> Vec<String> {
+    pub(super) fn penalty_reasons(&self) -> Vec<String> {
         let proven = self.offence_kinds().into_iter().map(|kind| format!("{} (proven)", kind.as_str()));
         let mut reasons: Vec<_> = proven.chain(self.patterns.keys().map(ConductPattern::to_string)).collect();
         reasons.extend((self.quarantines > 1).then(|| format!("{} quarantines", self.quarantines)));
@@ -300,8 +304,8 @@ impl ReplicaRecord {
 
     /// Restores the replica's full standing, and clears its patterns of misbehaviour and its quarantines
     /// (COND-M2). Proven offences stay in its record, but do not count again.
-    pub(super) fn lift(&mut self, replica: ReplicaIndex) -> Vec<ConductFact> {
-        let ended = self.set_patterns(replica, Patterns::new());
+    pub(super) fn restore_standing(&mut self, replica: ReplicaIndex) -> Vec<ConductFact> {
+        let ended = self.set_misbehaviour_patterns(replica, Patterns::new());
         (self.lost_to_offences, self.lost_to_patterns, self.logged) = (0, 0, LoggedIncidents::default());
         (self.quarantine, self.quarantines, self.offence_left) = (None, 0, Millis::ZERO);
         self.proofs.clear();
@@ -338,7 +342,7 @@ impl ReplicaRecord {
     }
 }
 
-fn claim_digest(claim: &EvidenceClaim) -> Digest {
+fn offence_digest(claim: &EvidenceClaim) -> Digest {
     Digest::of_value(&(claim.kind, &claim.slot))
 }
 

@@ -12,7 +12,7 @@ use quorate_types::{Committee, Digest, Envelope, Millis, Protocol, UnixMillis};
 
 /// The maximum number of queued standby roots, which are signed in advance to switch the consensus protocol.
 /// It is enough to switch and switch back four times.
-const MAX_STANDBY_ROOTS: usize = 8;
+const MAX_PRESIGNED_ROOTS: usize = 8;
 
 /// Returns whether the envelope contains a standby root: one that is signed in advance to switch the
 /// consensus protocol later. Signatures are not verified.
@@ -23,14 +23,14 @@ pub fn is_standby(envelope: &[u8]) -> bool {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct StandbyRoots {
+pub(super) struct PresignedRootQueue {
     /// The queued roots, each with its envelope.
     waiting: Vec<(StandbyRootSummary, Vec<u8>)>,
     /// The time at which a queued root last ended an epoch and switched the consensus protocol.
     last_switch: Option<UnixMillis>,
 }
 
-impl StandbyRoots {
+impl PresignedRootQueue {
     pub(super) fn iter(&self) -> impl Iterator<Item = StandbyRootSummary> {
         self.waiting.iter().map(|(root, _)| *root)
     }
@@ -43,8 +43,10 @@ impl StandbyRoots {
         in_force: EpochContext<'_>,
         judge: impl FnOnce(EpochContext<'_>) -> Result<VerifiedRoot, RootRefusal>,
     ) -> Result<StandbyRootSummary, RootRefusal> {
-        if self.waiting.len() >= MAX_STANDBY_ROOTS {
-            return Err(RootRefusal::Standby("the maximum number of standby roots (roots signed in advance) is already queued"));
+        if self.waiting.len() >= MAX_PRESIGNED_ROOTS {
+            return Err(RootRefusal::Standby(
+                "the maximum number of standby roots (roots signed in advance) is already queued",
+            ));
         }
         let not_verified = |error: RootError| RootRefusal::NotVerified(error.to_string());
         let last = self
@@ -100,7 +102,7 @@ impl StandbyRoots {
         (root.protocol == recommended && has_paused).then_some(envelope)
     }
 
-    pub(super) const fn record_switch(&mut self, now: UnixMillis) {
+    pub(super) const fn record_protocol_switch(&mut self, now: UnixMillis) {
         self.last_switch = Some(now);
     }
 

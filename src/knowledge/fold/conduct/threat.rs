@@ -47,7 +47,12 @@ impl ThreatLevelTracker {
         };
         let higher = newest(EVALUATIONS_TO_RAISE_LEVEL).min().filter(|level| *level > self.level());
         let lower = newest(EVALUATIONS_TO_LOWER_LEVEL).max().filter(|level| *level < self.level());
-        Some(self.record(ThreatChange { at_ms: now, level: higher.or(lower)?, reasons, switch: None }))
+        Some(self.record_level_change(ThreatChange {
+            at_ms: now,
+            level: higher.or(lower)?,
+            reasons,
+            switch: None,
+        }))
     }
 
     /// Raises the cluster-wide threat level to `danger` immediately after a proven offence, if `danger` is
@@ -60,22 +65,27 @@ impl ThreatLevelTracker {
     ) -> Option<ConductFact> {
         (danger > self.level()).then(|| {
             self.indicated_levels.clear();
-            self.record(ThreatChange { at_ms: now, level: danger, reasons, switch: None })
+            self.record_level_change(ThreatChange { at_ms: now, level: danger, reasons, switch: None })
         })
     }
 
     /// Records in the threat history that a pre-signed root has ended the epoch to switch the consensus
     /// protocol.
-    pub(super) fn record_switch(
+    pub(super) fn record_protocol_switch(
         &mut self,
         switch: (Epoch, Protocol),
         now: UnixMillis,
         reasons: Vec<String>,
     ) -> ConductFact {
-        self.record(ThreatChange { at_ms: now, level: self.level(), reasons, switch: Some(switch) })
+        self.record_level_change(ThreatChange {
+            at_ms: now,
+            level: self.level(),
+            reasons,
+            switch: Some(switch),
+        })
     }
 
-    fn record(&mut self, change: ThreatChange) -> ConductFact {
+    fn record_level_change(&mut self, change: ThreatChange) -> ConductFact {
         let Threat { level, history } = &mut self.threat;
         *level = change.level;
         history.push(change.clone());

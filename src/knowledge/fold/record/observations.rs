@@ -45,15 +45,15 @@ impl TargetRecord {
     pub(in crate::fold) fn restraints(&self) -> TargetRestraints {
         let (mut restraints, paused) = (self.tracking.restraints, DesiredState::Paused {});
         restraints.is_paused_by_hand |=
-            !self.tracking.is_observed && self.state.state == paused && !self.was_planned(paused);
+            !self.tracking.is_observed && self.state.state == paused && !self.newest_plan_requests(paused);
         restraints
     }
 
-    fn was_planned(&self, state: DesiredState) -> bool {
+    fn newest_plan_requests(&self, state: DesiredState) -> bool {
         self.newest.as_ref().is_some_and(|plan| plan.document().desired == state)
     }
 
-    fn is_unanswered(&self) -> bool {
+    fn newest_plan_lacks_receipt(&self) -> bool {
         self.reported < self.state.newest_seq
     }
 
@@ -167,10 +167,11 @@ impl TargetRecord {
         genesis: &Genesis,
     ) -> Option<ManualChange> {
         let (from, is_first) = (self.state.state, !self.tracking.is_observed);
-        let is_open = self.is_unanswered() && (self.pending.is_some() || self.tracking.withdrawal.is_some());
-        let is_asked = is_open && self.was_planned(to);
+        let is_open = self.newest_plan_lacks_receipt()
+            && (self.pending.is_some() || self.tracking.withdrawal.is_some());
+        let is_asked = is_open && self.newest_plan_requests(to);
         self.set_state(to, when);
-        let is_unplanned = is_first && !self.was_planned(to);
+        let is_unplanned = is_first && !self.newest_plan_requests(to);
         if from == to && !is_unplanned || is_asked {
             return None;
         }
@@ -211,7 +212,8 @@ impl TargetRecord {
         now: UnixMillis,
         genesis: &Genesis,
     ) -> bool {
-        let is_valid = self.is_unanswered() && permit.is_some_and(|permit| permit.mode() == Mode::Act);
+        let is_valid =
+            self.newest_plan_lacks_receipt() && permit.is_some_and(|permit| permit.mode() == Mode::Act);
         let plan = self.newest.as_ref().map(|newest| newest.document());
         let is_exempt = |plan: &&Plan| {
             plan.reason == PlanReason::Rollback || matches!(plan.desired, DesiredState::Told { .. })

@@ -33,7 +33,7 @@ impl ReplicatedState {
         };
         let limited: Vec<usize> = differing.iter().filter(is_limited).map(|(index, _)| *index).collect();
         let names = differing.into_iter().map(|(_, target)| target.id.clone()).collect();
-        limited.iter().for_each(|index| self.targets.forget_failure(*index)); // FOLD-F6
+        limited.iter().for_each(|index| self.targets.clear_failed_plan(*index)); // FOLD-F6
         for (index, (before, target)) in before.iter().zip(&self.genesis.targets).enumerate() {
             let is_gone = target.kind == TargetKind::Removed;
             if is_gone && before.kind != TargetKind::Removed {
@@ -42,7 +42,7 @@ impl ReplicatedState {
                 && !is_gone
                 && !self.genesis.rules.reuses_target_slots()
             {
-                let has_plan = self.targets.reinstate(index, target);
+                let has_plan = self.targets.reset_readded_target(index, target);
                 self.operations.readd_target(index, target, has_plan); // FOLD-F7
             }
         }
@@ -103,7 +103,7 @@ impl ReplicatedState {
         changes.extend(settled);
         for index in limited {
             self.operations.mark_plan_outdated(index); // FOLD-F6
-            if self.operations.target(index).is_some_and(TargetControls::is_denied) {
+            if self.operations.target(index).is_some_and(TargetControls::is_approval_denied) {
                 changes.extend(self.targets.abandon_plan(index, self.agreed.now(), &self.genesis)); // FOLD-F6
             }
         }

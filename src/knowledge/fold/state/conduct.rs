@@ -20,10 +20,10 @@ impl ReplicatedState {
     /// Returns the conduct state of the committee, or `None` under rules 1.
     #[must_use]
     pub fn conduct(&self) -> Option<&ConductState> {
-        self.has_conduct().then_some(&self.conduct)
+        self.is_conduct_tracked().then_some(&self.conduct)
     }
 
-    pub(super) fn has_conduct(&self) -> bool {
+    pub(super) fn is_conduct_tracked(&self) -> bool {
         self.genesis.rules.tracks_conduct()
     }
 
@@ -70,7 +70,7 @@ impl ReplicatedState {
         now: UnixMillis,
         changes: &mut Vec<FoldChange>,
     ) {
-        if !self.has_conduct() {
+        if !self.is_conduct_tracked() {
             return;
         }
         let (window, reported) = (self.genesis.parameters.window, reports.keys().copied().collect());

@@ -75,7 +75,7 @@ impl ReplicatedState {
     pub fn decode_state(&self, bytes: &mut &[u8]) -> Result<Self, RestoreError> {
         let Self { initial_genesis_digest, genesis, former_committees, committee, operators, .. } = self;
         let written = *bytes;
-        if read::<EncodedStateHeader>(bytes)?
+        if decode_value::<EncodedStateHeader>(bytes)?
             != EncodedStateHeader::new(*initial_genesis_digest, genesis.rules, committee)
         {
             return Err(RestoreError::Foreign);
@@ -84,31 +84,38 @@ impl ReplicatedState {
             (genesis.parameters, genesis.targets.clone(), genesis.sources.clone(), SlidingCounts::default())
         };
         let (parameters, targets, sources, sliding_counts) =
-            if genesis.rules.reconfigures_within_an_epoch() { read(bytes)? } else { created() };
-        let policies: Vec<_> = read(bytes)?;
+            if genesis.rules.reconfigures_within_an_epoch() { decode_value(bytes)? } else { created() };
+        let policies: Vec<_> = decode_value(bytes)?;
         let genesis = Genesis::new(genesis.rules, parameters, targets, sources).with_policies(&policies)?;
         genesis.check()?;
         let mut selections = SeriesSelectionHistory::new(&genesis);
         if genesis.rules.reports_carry_a_selection() {
             selections.restore(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))?;
         }
-        let (agreed, windows): (AgreedTime, OpenWindows) = read(bytes)?;
-        let (histories, cycle): (Vec<IndicatorHistory>, CycleNumber) = read(bytes)?;
-        let mut operations: OperatorState = read(bytes)?;
+        let (agreed, windows): (AgreedTime, OpenWindows) = decode_value(bytes)?;
+        let (histories, cycle): (Vec<IndicatorHistory>, CycleNumber) = decode_value(bytes)?;
+        let mut operations: OperatorState = decode_value(bytes)?;
         let mut targets =
             TargetTable::restore(bytes, &genesis, || former_committees.iter().chain([committee]).rev())?;
-        let evidence: EvidenceLog = read(bytes)?;
+        let evidence: EvidenceLog = decode_value(bytes)?;
         if genesis.rules.observes_targets() {
             targets.read_tracking(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))?;
             operations.resumable = targets.resumable(&genesis);
         }
         let size = committee.size();
-        let conduct = if genesis.rules.tracks_conduct() { read(bytes)? } else { ConductState::new(size) };
+        let conduct =
+            if genesis.rules.tracks_conduct() { decode_value(bytes)? } else { ConductState::new(size) };
         let checks = [
-            (agreed.matches_size(size), "its list of replica clock readings does not match the committee size"),
+            (agreed.matches_size(size), "its replica clock readings do not match the committee size"),
             (windows.is_valid_for(size), "the reports in its open windows do not match the committee size"),
-            (histories.len() == genesis.indicators().count(), "it does not have exactly one history for each value that its policies read"),
-            (histories.iter().all(IndicatorHistory::is_within_limits), "the history of a value that a policy reads is too long"),
+            (
+                histories.len() == genesis.indicators().count(),
+                "it does not have exactly one history for each value that its policies read",
+            ),
+            (
+                histories.iter().all(IndicatorHistory::is_within_limits),
+                "a policy's value history is too long",
+            ),
             (sliding_counts.is_consistent_with(&genesis), "its event counts do not match its policies"),
             (operations.is_consistent_with(&genesis, operators), "its operator state is inconsistent"),
             (conduct.matches_size(size), "its conduct state does not match the committee"),
@@ -144,7 +151,7 @@ impl ReplicatedState {
 
 const NOT_CANONICAL: &str = "its encoding is not canonical";
 
-fn read<T: BorshDeserialize>(bytes: &mut &[u8]) -> Result<T, RestoreError> {
+fn decode_value<T: BorshDeserialize>(bytes: &mut &[u8]) -> Result<T, RestoreError> {
     T::deserialize(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))
 }
 

@@ -14,11 +14,12 @@ impl ReplicatedState {
     pub(super) fn apply_evidence(&mut self, evidence: Evidence, index: u16, changes: &mut Vec<FoldChange>) {
         let offender = evidence.offender();
         let index = self.genesis.rules.evidence_names_the_false_signature().then_some(index); // FOLD-V5
-        match self.verify_evidence_at(evidence, index) {
+        match self.verify_evidence_with_signature_index(evidence, index) {
             Ok(verified) => {
                 self.evidence.log(&verified, self.agreed.now());
-                let facts =
-                    self.has_conduct().then(|| self.conduct.record_offence(&verified, self.agreed.now()));
+                let facts = self
+                    .is_conduct_tracked()
+                    .then(|| self.conduct.record_offence(&verified, self.agreed.now()));
                 changes.push(FoldChange::EvidenceLogged(Box::new(verified)));
                 changes.extend(facts.into_iter().flatten().map(FoldChange::from));
             }
@@ -31,7 +32,11 @@ impl ReplicatedState {
     /// # Errors
     /// Returns an [`EvidenceRefusal`] if the evidence would prove nothing new (rules FOLD-V2, FOLD-V3).
     pub fn check_evidence_admissible(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
-        if self.has_conduct() { self.conduct.check_admissible(claim) } else { self.evidence.check(claim) }
+        if self.is_conduct_tracked() {
+            self.conduct.check_admissible(claim)
+        } else {
+            self.evidence.check(claim)
+        }
     }
 
     /// Verifies evidence and checks that it would be logged. If the evidence can be refused without checking
@@ -40,10 +45,10 @@ impl ReplicatedState {
     /// # Errors
     /// Returns an [`EvidenceRefusal`] if the evidence fails one of the rules FOLD-V1 to FOLD-V4.
     pub fn verify_evidence(&self, evidence: Evidence) -> Result<VerifiedEvidence, EvidenceRefusal> {
-        self.verify_evidence_at(evidence, None)
+        self.verify_evidence_with_signature_index(evidence, None)
     }
 
-    fn verify_evidence_at(
+    fn verify_evidence_with_signature_index(
         &self,
         evidence: Evidence,
         index: Option<u16>,
@@ -70,7 +75,7 @@ impl ReplicatedState {
         let verified = VerifiedEvidence::verify_with_signature_index(evidence, index, &self.committee)
             .map_err(not_verified)?;
         let (evidence, committee) = (verified.evidence(), &self.committee);
-        if !self.has_conduct()
+        if !self.is_conduct_tracked()
             && !is_proposer_entitled(evidence, committee)
             && first_invalid_signature(evidence, committee).is_none()
         {

@@ -15,11 +15,11 @@ impl ReplicatedState {
         changes: &mut Vec<FoldChange>,
     ) -> Option<(Shard, HeadNumber)> {
         self.agreed.now()?;
-        let number = self.targets.next_head(shard)?;
+        let number = self.targets.increment_head_number(shard)?;
         if self.genesis.rules.derives_heads_per_block() {
             self.pending_heads.insert(shard); // FOLD-H3
         } else {
-            changes.extend(self.head(shard));
+            changes.extend(self.derive_head(shard));
         }
         Some(number)
     }
@@ -27,10 +27,13 @@ impl ReplicatedState {
     /// Finishes a block after all its commands are applied. Returns the newest head of each shard whose head
     /// number increased in the block (FOLD-H3).
     pub fn end_block(&mut self) -> Vec<FoldChange> {
-        std::mem::take(&mut self.pending_heads).into_iter().filter_map(|shard| self.head(shard)).collect()
+        std::mem::take(&mut self.pending_heads)
+            .into_iter()
+            .filter_map(|shard| self.derive_head(shard))
+            .collect()
     }
 
-    fn head(&self, shard: usize) -> Option<FoldChange> {
+    fn derive_head(&self, shard: usize) -> Option<FoldChange> {
         let head =
             self.targets.head(shard, &self.genesis, &self.committee, &self.operations, self.agreed.now()?)?;
         Some(FoldChange::HeadDerived(Box::new(head)))

@@ -40,7 +40,7 @@ impl ReplicatedState {
             Ok((index, now, superseded)) => {
                 changes.push(FoldChange::PlanLogged(Box::new(certified))); // FOLD-P4
                 changes.extend(superseded); // FOLD-E1
-                self.targets.update_changing(index, &self.genesis, &self.operations, now);
+                self.targets.update_changing_targets(index, &self.genesis, &self.operations, now);
                 self.renew_head(index / SHARD_TARGETS, changes); // FOLD-H1, FOLD-H2
             }
             Err(why) => changes.push(FoldChange::PlanRefused { plan: Some(digest), why }),
@@ -107,7 +107,7 @@ impl ReplicatedState {
                 changes.push(FoldChange::ReceiptLogged { receipt, envelope, turn }); // FOLD-A4
                 changes.extend(fact);
                 if let Some(index) = withdrawn {
-                    self.reinstate(index, verified.receipt(), changes);
+                    self.reinstate_withdrawn_plan(index, verified.receipt(), changes);
                 }
             }
             Err(why) => changes.push(FoldChange::ReceiptRefused { target: Some(target), why }),
@@ -146,7 +146,7 @@ impl ReplicatedState {
                 // FOLD-E10
                 self.targets.postpone_evaluation(index, now, &self.genesis, newest_values(&self.histories));
             }
-            self.targets.update_changing(index, &self.genesis, &self.operations, now);
+            self.targets.update_changing_targets(index, &self.genesis, &self.operations, now);
         }
         Ok((verified, turn, fact))
     }

@@ -6,9 +6,10 @@ use std::{cell::LazyCell, collections::BTreeMap, sync::Arc};
 use super::{MAX_REPORT_BODY_BYTES, ReplicatedState};
 use crate::{
     fold::{
-        readings::{increase_modes, require_progress},
+        readings::{increase_modes, treat_zero_increase_as_no_samples},
         windows::{
-            ClosingWindow, HeldReport, Reports, awaited_series, is_incomplete, is_too_new, weighted_summaries,
+            ClosingWindow, Reports, StoredReport, awaited_series, is_selector_too_new, is_sum_incomplete,
+            weighted_summaries,
         },
     },
     log::{
@@ -56,7 +57,7 @@ impl ReplicatedState {
         {
             Err(ReportRefusal::BadBody)
         } else {
-            let held = HeldReport { header: header.clone(), summary };
+            let held = StoredReport { header: header.clone(), summary };
             self.windows.insert_report(held, &self.agreed, &self.genesis.parameters)
         };
         if let Err(why) = kept {
@@ -65,7 +66,7 @@ impl ReplicatedState {
         self.close_windows(changes); // FOLD-C4
     }
 
-    pub(super) fn apply_tick(&mut self, signed: &SignedTick, changes: &mut Vec<FoldChange>) {
+    pub(super) fn apply_clock_reading(&mut self, signed: &SignedTick, changes: &mut Vec<FoldChange>) {
         let replica = signed.tick.replica;
         let statement = signed.tick.statement(&self.committee.domain(NO_PROTOCOL));
         let key = self.committee.key(replica);
@@ -87,7 +88,7 @@ impl ReplicatedState {
         let Some(now) = self.agreed.record(replica, time, length) else { return };
         changes.push(FoldChange::TimeMoved(now)); // FOLD-T3
         self.windows.open_first(WindowIndex::containing(now, length)); // FOLD-W1
-        for shard in self.targets.enter_slot(&self.genesis, now) {
+        for shard in self.targets.advance_time_slot(&self.genesis, now) {
             self.renew_head(shard, changes); // FOLD-H2
         }
     }
@@ -105,9 +106,9 @@ impl ReplicatedState {
             let mut closed = self.merge(&closing, &trusted, now);
             let awaited = LazyCell::new(|| awaited_series(&trusted, self.genesis.rules));
             let is_incomplete =
-                |selector: &Selector| is_incomplete(selector, &trusted, &awaited, &self.genesis, size);
+                |selector: &Selector| is_sum_incomplete(selector, &trusted, &awaited, &self.genesis, size);
             let is_partial = |selector: &Selector| {
-                is_too_new(selector, &trusted, &self.selections, size) || is_incomplete(selector)
+                is_selector_too_new(selector, &trusted, &self.selections, size) || is_incomplete(selector)
             };
             for (policy, reading) in self.genesis.policies.iter().zip(&mut closed.readings) {
                 if let Condition::Conservation { outflow, stock, .. } = &policy.condition
@@ -120,10 +121,10 @@ impl ReplicatedState {
             let effects = self.targets.evaluate_due_plans(&closed, &self.genesis, &self.operations);
             // FOLD-D1
             let contradicted = self.targets.check_reported_states(&closed, &self.genesis, size, is_partial);
-            let scored = self.targets.score_advice(&closed, &self.genesis); // FOLD-E8
+            let scored = self.targets.evaluate_shadow_plans(&closed, &self.genesis); // FOLD-E8
             changes.push(FoldChange::WindowClosed(closed));
             changes.extend(effects.into_iter().chain(contradicted).chain(scored));
-            self.review_targets(now, changes);
+            self.withdraw_plans_and_halt_templates(now, changes);
             self.evaluate_conduct(&closing.reports, now, changes);
         }
     }
@@ -152,7 +153,7 @@ impl ReplicatedState {
                 if let Some(Policy { condition: Condition::Inactivity { .. }, .. }) =
                     self.genesis.policies.get(index)
                 {
-                    merged = require_progress(merged); // FOLD-R8
+                    merged = treat_zero_increase_as_no_samples(merged); // FOLD-R8
                 }
                 let merged =
                     self.sliding_counts.add_and_sum(&self.genesis, index, (closing.window, finality), merged);

@@ -65,16 +65,25 @@ impl ReplicatedState {
 
     /// Handles a receipt for a target whose newest plan was withdrawn. If the plan was applied, makes it
     /// valid again and starts a new head (FOLD-S7).
-    pub(super) fn reinstate(&mut self, index: usize, receipt: &Receipt, changes: &mut Vec<FoldChange>) {
+    pub(super) fn reinstate_withdrawn_plan(
+        &mut self,
+        index: usize,
+        receipt: &Receipt,
+        changes: &mut Vec<FoldChange>,
+    ) {
         let is_applied = !self.targets.is_withdrawn(index) && receipt.outcome == (ReceiptOutcome::Applied {});
-        if is_applied && self.operations.reinstate(index, receipt.seq) {
+        if is_applied && self.operations.reinstate_plan(index, receipt.seq) {
             self.renew_head(index / SHARD_TARGETS, changes);
         }
     }
 
     /// Withdraws plans that have had no receipt for too long, and halts failing policy templates, after a
     /// window has closed (FOLD-S7, FOLD-S9).
-    pub(super) fn review_targets(&mut self, now: UnixMillis, changes: &mut Vec<FoldChange>) {
+    pub(super) fn withdraw_plans_and_halt_templates(
+        &mut self,
+        now: UnixMillis,
+        changes: &mut Vec<FoldChange>,
+    ) {
         if !self.genesis.rules.withdraws_unanswered_plans() {
             return;
         }
@@ -90,7 +99,7 @@ impl ReplicatedState {
 
     /// Clears the recorded failures of the targets at these indexes, and restarts the policy templates that
     /// those failures halted, after an operator has resumed the targets (FOLD-E6, FOLD-S10).
-    pub(super) fn resume(&mut self, indices: &BTreeSet<usize>) {
+    pub(super) fn resume_targets(&mut self, indices: &BTreeSet<usize>) {
         for index in indices {
             self.targets.clear_on_resume(*index);
             self.targets.clear_halts(&self.genesis.targets[*index].id);
@@ -116,8 +125,8 @@ impl ReplicatedState {
     /// Invalidates each shard's roster (its targets' owners, agent keys and labels) after policies, targets,
     /// timing parameters or agent keys have changed. Under rules 3, also starts a new head for every shard
     /// (FOLD-H4).
-    pub(super) fn renew_rosters(&mut self, changes: &mut Vec<FoldChange>) {
-        let shards = self.targets.invalidate_rosters();
+    pub(super) fn refresh_shard_metadata(&mut self, changes: &mut Vec<FoldChange>) {
+        let shards = self.targets.invalidate_metadata_digests();
         if self.genesis.rules.heads_carry_rosters() {
             self.operations.resumable = self.targets.resumable(&self.genesis);
             for shard in shards {

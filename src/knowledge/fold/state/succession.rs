@@ -19,7 +19,7 @@ impl ReplicatedState {
         if self.next_root.is_some() {
             return FoldChange::RootRefused(RootRefusal::AlreadyEnded);
         }
-        if self.has_conduct() && is_standby(envelope) {
+        if self.is_conduct_tracked() && is_standby(envelope) {
             return self.apply_standby_root(envelope);
         }
         let parties =
@@ -93,7 +93,7 @@ impl ReplicatedState {
     fn apply_epoch_parameters(&mut self, parameters: EpochParameters) {
         let before = self.genesis.parameters.window;
         self.genesis = self.genesis.clone().with_epoch_parameters(parameters);
-        self.targets.invalidate_rosters();
+        self.targets.invalidate_metadata_digests();
         let window = self.genesis.parameters.window;
         if before != window {
             let resized = |old: WindowIndex| old.resized(before, window);
@@ -121,7 +121,7 @@ impl ReplicatedState {
         self.operations.start_next_epoch(stays); // FOLD-N5
         self.former_committees.push(std::mem::replace(&mut self.committee, committee)); // FOLD-N3
         self.next_root = None;
-        self.targets.invalidate_changing();
+        self.targets.invalidate_changing_targets();
         let leap = self.committee.origin().map_or(0, |origin| origin.leap);
         if leap > 0 {
             self.cycle = CycleNumber::new(self.cycle.number().saturating_add(leap)); // FOLD-N8

@@ -23,7 +23,7 @@ use quorate_documents::{
 };
 use quorate_types::{Digest, TargetId, UnixMillis};
 
-fn target_fact_change(target: &TargetId, fact: TargetFact) -> FoldChange {
+fn build_target_update(target: &TargetId, fact: TargetFact) -> FoldChange {
     FoldChange::Target { target: target.clone(), fact: Box::new(fact) }
 }
 
@@ -80,9 +80,9 @@ impl TargetTable {
             record.claim = Some(AgentClaim::new(observation.seq, report)); // FOLD-D2
         }
         if let Some(policy) = setback_for {
-            self.setbacks.record(&policy, &target.id, now, genesis);
+            self.setbacks.record_failure(&policy, &target.id, now, genesis);
         }
-        Some(target_fact_change(&target.id, fact))
+        Some(build_target_update(&target.id, fact))
     }
 
     /// Treats a receipt as an observation (FOLD-S2). Call it before [`Self::log_receipt`], and only for a
@@ -98,9 +98,9 @@ impl TargetTable {
         let ManualChange { fact, setback_for } =
             record.track_receipt(receipt, ObservationTime::new(now, receipt.at, genesis), genesis)?;
         if let Some(policy) = setback_for {
-            self.setbacks.record(&policy, &receipt.target, now, genesis);
+            self.setbacks.record_failure(&policy, &receipt.target, now, genesis);
         }
-        Some(target_fact_change(&receipt.target, fact))
+        Some(build_target_update(&receipt.target, fact))
     }
 
     /// Withdraws the plans that have had no receipt for too long (FOLD-S7). Returns the index of each
@@ -115,10 +115,10 @@ impl TargetTable {
         for (index, target) in genesis.present_targets() {
             let Some(record) = self.records.get_mut(index) else { continue };
             if record.track_unanswered(operations.target(index), now, genesis) {
-                operations.withdraw(index);
+                operations.withdraw_plan(index);
                 withdrawn.push((
                     index,
-                    target_fact_change(&target.id, TargetFact::PlanWithdrawn(record.state.newest_seq)),
+                    build_target_update(&target.id, TargetFact::PlanWithdrawn(record.state.newest_seq)),
                 ));
             }
         }
@@ -137,9 +137,9 @@ impl TargetTable {
             };
             instances.filter(has_changed).count()
         };
-        let halted = self.setbacks.halt(now, genesis, changed).into_iter();
+        let halted = self.setbacks.halt_failing_templates(now, genesis, changed).into_iter();
         halted
-            .map(|(template, target)| target_fact_change(&target, TargetFact::HaltedTemplate(template)))
+            .map(|(template, target)| build_target_update(&target, TargetFact::HaltedTemplate(template)))
             .collect()
     }
 

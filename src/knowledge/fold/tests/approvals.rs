@@ -24,7 +24,7 @@ fn plan_needing_approvals(needed: u32, of_owner: OwnersApproval) -> (FoldHarness
     action.verify_within = Millis::from_secs(60);
     action.controls.approvals = Approvals { needed, within: Millis::from_secs(APPROVAL_SECS), of_owner };
     let mut replicas = FoldHarness::with_genesis(4, genesis);
-    replicas.tick_all_replicas(START_SECS);
+    replicas.submit_all_clocks(START_SECS);
     replicas.close_window_with_all_reports(100, &summary(&[("queue", 200)]));
     let verify_by = at(START_SECS + 12 + APPROVAL_SECS + 60);
     let mut plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS + 12);
@@ -32,7 +32,7 @@ fn plan_needing_approvals(needed: u32, of_owner: OwnersApproval) -> (FoldHarness
     let logged = replicas.log_plan(&plan);
     assert_eq!(plan_refusal(&logged), None);
     let expected = if needed > 0 { Mode::Waiting } else { Mode::Act };
-    assert_eq!(heads(&logged)[0].targets[1].mode, expected);
+    assert_eq!(derived_heads(&logged)[0].targets[1].mode, expected);
     (replicas, plan)
 }
 
@@ -45,7 +45,7 @@ fn reject(plan: &Plan) -> OperatorAction {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "callers pass a return value directly")]
-fn not_awaited_reason(refusal: Option<OperatorRefusal>) -> Option<ApprovalRefusal> {
+fn approval_refusal_reason(refusal: Option<OperatorRefusal>) -> Option<ApprovalRefusal> {
     match refusal {
         Some(OperatorRefusal::NotAwaited { why, .. }) => Some(why),
         _ => None,
@@ -76,14 +76,14 @@ fn a_plan_may_be_applied_once_operators_of_enough_owners_have_approved_it() {
             match expected {
                 Some(mode) => {
                     assert_eq!(operator_refusal(&applied), None, "{what}");
-                    let line = &heads(&applied)[0].targets[1];
+                    let line = &derived_heads(&applied)[0].targets[1];
                     assert_eq!((line.mode, line.plan), (*mode, digest(&plan)), "{what}: a head follows");
                 }
                 None => {
                     let refusal = operator_refusal(&applied);
                     let is_known = matches!(refusal, Some(OperatorRefusal::OwnerHasApproved { .. }));
                     assert!(is_known, "{what}: {refusal:?}");
-                    assert_eq!(replicas.modes()[1], Mode::Waiting, "{what}");
+                    assert_eq!(replicas.target_modes()[1], Mode::Waiting, "{what}");
                 }
             }
         }
@@ -104,12 +104,12 @@ fn a_rollback_needs_no_approval() {
         ..plan
     };
     let logged = replicas.log_plan(&back);
-    assert_eq!((plan_refusal(&logged), replicas.modes()[1]), (None, Mode::Act));
+    assert_eq!((plan_refusal(&logged), replicas.target_modes()[1]), (None, Mode::Act));
 }
 
 /// Checks rule FOLD-G2.
 #[test]
-fn a_decision_that_is_late_or_for_another_plan_is_refused_with_a_reason() {
+fn an_approval_or_rejection_that_is_late_or_for_another_plan_is_refused_with_a_reason() {
     let (mut replicas, plan) = plan_needing_approvals(1, OwnersApproval::Optional);
     let other = Plan { seq: CycleNumber::new(9), ..plan.clone() };
     let unknown = OperatorAction::Approve { target: target_id("none"), plan: digest(&plan) };
@@ -119,37 +119,43 @@ fn a_decision_that_is_late_or_for_another_plan_is_refused_with_a_reason() {
     );
     let elsewhere = OperatorAction::Approve { target: target_id("dag"), plan: digest(&plan) };
     assert_eq!(
-        not_awaited_reason(operator_refusal(&replicas.submit_request(ANA, 2, elsewhere))),
+        approval_refusal_reason(operator_refusal(&replicas.submit_request(ANA, 2, elsewhere))),
         Some(ApprovalRefusal::NoneNeeded)
     );
     for request in [approve(&other), reject(&other)] {
         let counter = replicas.state.operations().counter(operator_key(ANA)) + 1;
         let expected = Some(ApprovalRefusal::OtherPlan(digest(&plan)));
         assert_eq!(
-            not_awaited_reason(operator_refusal(&replicas.submit_request(ANA, counter, request))),
+            approval_refusal_reason(operator_refusal(&replicas.submit_request(ANA, counter, request))),
             expected
         );
     }
-    assert_eq!(replicas.modes()[1], Mode::Waiting);
+    assert_eq!(replicas.target_modes()[1], Mode::Waiting);
     // The approval period starts when the plan is issued and includes its last instant.
     let end = START_SECS + 12 + APPROVAL_SECS;
     let mut in_time = replicas.clone();
-    in_time.tick_all_replicas(end);
+    in_time.submit_all_clocks(end);
     in_time.submit_accepted(BEA, 1, approve(&plan));
-    assert_eq!(in_time.modes()[1], Mode::Act);
+    assert_eq!(in_time.target_modes()[1], Mode::Act);
     assert_eq!(
-        not_awaited_reason(operator_refusal(&in_time.submit_request(ANA, 9, approve(&plan)))),
+        approval_refusal_reason(operator_refusal(&in_time.submit_request(ANA, 9, approve(&plan)))),
         Some(ApprovalRefusal::Given)
     );
     assert_eq!(
-        not_awaited_reason(operator_refusal(&in_time.submit_request(ANA, 10, reject(&plan)))),
+        approval_refusal_reason(operator_refusal(&in_time.submit_request(ANA, 10, reject(&plan)))),
         Some(ApprovalRefusal::Given)
     );
-    replicas.tick_all_replicas(end + 1);
+    replicas.submit_all_clocks(end + 1);
     let late = Some(ApprovalRefusal::TooLate(at(end)));
-    assert_eq!(not_awaited_reason(operator_refusal(&replicas.submit_request(BEA, 1, approve(&plan)))), late);
-    assert_eq!(not_awaited_reason(operator_refusal(&replicas.submit_request(BEA, 2, reject(&plan)))), late);
-    assert_eq!(replicas.modes()[1], Mode::Waiting);
+    assert_eq!(
+        approval_refusal_reason(operator_refusal(&replicas.submit_request(BEA, 1, approve(&plan)))),
+        late
+    );
+    assert_eq!(
+        approval_refusal_reason(operator_refusal(&replicas.submit_request(BEA, 2, reject(&plan)))),
+        late
+    );
+    assert_eq!(replicas.target_modes()[1], Mode::Waiting);
 }
 
 fn operator_key(operator: usize) -> quorate_types::KeyId {
@@ -163,17 +169,17 @@ fn any_operator_can_reject_a_plan_awaiting_approval() {
     replicas.submit_accepted(ANA, 1, approve(&plan));
     let now = replicas.state.now();
     let applied = replicas.submit_accepted(BOB, 1, reject(&plan));
-    assert_eq!(heads(&applied)[0].targets[1].mode, Mode::Waiting);
+    assert_eq!(derived_heads(&applied)[0].targets[1].mode, Mode::Waiting);
     assert_eq!(
         first_evaluated_effect(&[applied]),
         Some(PlanEffect::Inconclusive),
         "a rejected plan is never applied"
     );
     assert_eq!(
-        not_awaited_reason(operator_refusal(&replicas.submit_request(BEA, 1, approve(&plan)))),
+        approval_refusal_reason(operator_refusal(&replicas.submit_request(BEA, 1, approve(&plan)))),
         Some(ApprovalRefusal::Refused)
     );
-    assert_eq!(replicas.modes()[1], Mode::Waiting);
+    assert_eq!(replicas.target_modes()[1], Mode::Waiting);
     let closed = replicas.close_window_with_all_reports(101, &summary(&[("queue", 500)]));
     let pool = replicas.state.snapshot(&closed).targets[&target_id("pool")].clone();
     assert_eq!(pool.changing_until, None);
@@ -186,20 +192,20 @@ fn a_plan_cannot_be_approved_after_a_stop() {
     let (mut replicas, plan) = plan_needing_approvals(1, OwnersApproval::Optional);
     replicas.submit_accepted(ANA, 1, stop(&["pool"]));
     assert_eq!(
-        not_awaited_reason(operator_refusal(&replicas.submit_request(BEA, 1, approve(&plan)))),
+        approval_refusal_reason(operator_refusal(&replicas.submit_request(BEA, 1, approve(&plan)))),
         Some(ApprovalRefusal::Stopped)
     );
     replicas.submit_accepted(ANA, 2, resume(&["pool"]));
     assert_eq!(
-        not_awaited_reason(operator_refusal(&replicas.submit_request(BEA, 2, approve(&plan)))),
+        approval_refusal_reason(operator_refusal(&replicas.submit_request(BEA, 2, approve(&plan)))),
         Some(ApprovalRefusal::Stopped)
     );
-    assert_eq!(replicas.modes()[1], Mode::Hold);
+    assert_eq!(replicas.target_modes()[1], Mode::Hold);
     // A stop after the approval puts the plan on hold, like any other plan.
     let (mut replicas, plan) = plan_needing_approvals(1, OwnersApproval::Optional);
     replicas.submit_accepted(BEA, 1, approve(&plan));
     replicas.submit_accepted(ANA, 1, stop(&["pool"]));
-    assert_eq!(replicas.modes()[1], Mode::Hold);
+    assert_eq!(replicas.target_modes()[1], Mode::Hold);
 }
 
 /// Checks rule FOLD-G7.
@@ -211,7 +217,7 @@ fn a_plan_stops_awaiting_approval_when_its_policy_changes() {
     let applied = replicas.change_policies(1, &wanted);
     assert_eq!(first_evaluated_effect(&[applied]), Some(PlanEffect::Inconclusive), "FOLD-F3");
     assert_eq!(
-        not_awaited_reason(operator_refusal(&replicas.submit_request(BEA, 9, approve(&plan)))),
+        approval_refusal_reason(operator_refusal(&replicas.submit_request(BEA, 9, approve(&plan)))),
         Some(ApprovalRefusal::Outdated)
     );
     let closed = replicas.close_window_with_all_reports(101, &summary(&[("queue", 500)]));
@@ -228,13 +234,13 @@ fn first_evaluated_effect(applied: &[AppliedChanges]) -> Option<PlanEffect> {
 
 /// Checks rule FOLD-G6.
 #[test]
-fn the_evaluation_period_starts_at_approval() {
+fn a_plans_evaluation_period_starts_when_it_is_approved() {
     let (mut replicas, plan) = plan_needing_approvals(1, OwnersApproval::Optional);
     let window = |replicas: &mut FoldHarness, window: u64, value| {
         let seconds = (window + 1) * 10 + 2;
         let summary = summary(&[("queue", value)]);
         let applied: Vec<AppliedChanges> =
-            (0..4).map(|replica| replicas.report(replica, window, seconds, &summary)).collect();
+            (0..4).map(|replica| replicas.submit_report(replica, window, seconds, &summary)).collect();
         first_evaluated_effect(&applied)
     };
     // While the plan awaits approval, the queue grows from 200 to 500.

@@ -23,7 +23,7 @@ impl FoldHarness {
         let seen = |name| Selector { source: source.clone(), ..indicator(name).selector };
         genesis.targets[1].seen = ["open", "busy"].map(seen).to_vec();
         let mut replicas = Self::with_genesis(4, genesis);
-        replicas.tick_all_replicas(START_SECS);
+        replicas.submit_all_clocks(START_SECS);
         let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
         assert_eq!(plan_refusal(&replicas.log_plan(&plan)), None);
         replicas.submit_receipt(&receipt(&plan, 1));
@@ -35,7 +35,8 @@ impl FoldHarness {
     fn finding_for_window(&mut self, window: u64, values: &[(&str, i64)]) -> Option<Finding> {
         let mut changes = Vec::new();
         for replica in 0..self.keys.len() {
-            changes.extend(self.report(replica, window, (window + 1) * 10 + 2, &summary(values)).changes);
+            changes
+                .extend(self.submit_report(replica, window, (window + 1) * 10 + 2, &summary(values)).changes);
         }
         changes.into_iter().find_map(|change| {
             let FoldChange::Found { finding, .. } = change else { return None };
@@ -86,7 +87,7 @@ fn metrics_that_contradict_the_reported_state_for_long_enough_raise_a_finding() 
 /// Checks rule FOLD-D1: a metric that is summed over all sources is not compared with an agent's reported
 /// state if the reports missed a source, because the sum would lack that source's series.
 #[test]
-fn a_sum_over_all_sources_needs_reports_that_missed_nothing() {
+fn a_metric_summed_over_all_sources_needs_reports_that_missed_no_samples() {
     let missed = |sources| MissedSamples::Of(MissedSources { named: sources, ..MissedSources::default() });
     for (source, expected) in [(None, false), (Some("airflow"), true)] {
         let (mut replicas, _) = FoldHarness::with_reported_slots_for_source(source);
@@ -96,7 +97,8 @@ fn a_sum_over_all_sources_needs_reports_that_missed_nothing() {
             for replica in 0..4 {
                 let other = BTreeSet::from([SourceId::new("prefect").expect("a valid name")]);
                 let missed = if replica < 2 { missed(other) } else { MissedSamples::Nothing };
-                let header = ReportHeader { missed, ..header(replica, window, (window + 1) * 10 + 2, &seen) };
+                let header =
+                    ReportHeader { missed, ..report_header(replica, window, (window + 1) * 10 + 2, &seen) };
                 let applied = replicas.apply(replicas.signed_report(header, &seen));
                 found += applied
                     .changes
@@ -112,9 +114,9 @@ fn a_sum_over_all_sources_needs_reports_that_missed_nothing() {
 /// Checks rules FOLD-D2 and FOLD-E6. Each test case applies an event while a pool's metrics disagree with the
 /// state that its agent reported, and checks whether the mismatch is still raised as a finding.
 #[test]
-fn matching_metrics_a_new_state_or_a_resume_reset_a_mismatch_but_a_repeated_receipt_does_not() {
-    type Step = fn(&mut FoldHarness, &Plan);
-    let rows: [(&str, Step, bool); 6] = [
+fn a_state_mismatch_ends_on_matching_metrics_a_new_state_or_a_resume_but_not_a_repeated_receipt() {
+    type ScenarioStep = fn(&mut FoldHarness, &Plan);
+    let rows: [(&str, ScenarioStep, bool); 6] = [
         ("nothing", |_, _| {}, true),
         (
             "a window that agrees",

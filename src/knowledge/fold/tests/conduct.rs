@@ -84,7 +84,7 @@ impl ConductHarness {
         self.record_changes(applied)
     }
 
-    fn statement(
+    fn signed_conduct_statement(
         &self,
         observer: usize,
         window: u64,
@@ -113,7 +113,7 @@ impl ConductHarness {
                     self.totals[observer]
                         .extend(seen.iter().map(|(counter, count)| (replica_index(peer), *counter, *count)));
                 }
-                self.apply(ControlCommand::Conduct(self.statement(
+                self.apply(ControlCommand::Conduct(self.signed_conduct_statement(
                     observer,
                     self.window,
                     &self.totals[observer],
@@ -130,7 +130,7 @@ impl ConductHarness {
             for (replica, _) in
                 up.iter().filter(|_| up.len() < self.values.len()).copied().collect::<Vec<_>>()
             {
-                self.apply(self.replicas.tick_command(replica, super::at(close + 5)));
+                self.apply(self.replicas.clock_command(replica, super::at(close + 5)));
             }
             self.window += 1;
         }
@@ -141,7 +141,7 @@ impl ConductHarness {
     }
 
     /// Closes `windows` windows in which every observer records `seen` for r2.
-    fn run_windows_with_r2(&mut self, windows: usize, seen: PeerWindowCounts) {
+    fn run_windows_with_replica_2_counts(&mut self, windows: usize, seen: PeerWindowCounts) {
         self.run_windows(windows, |_, peer| if peer == 2 { seen } else { HEALTHY_COUNTS });
     }
 
@@ -170,7 +170,7 @@ impl ConductHarness {
 
     /// Signs a vote for an action on replicas and returns the refusal message, if any. Operator 0 (Ana) acts
     /// for the owner of r0, and operators 1 and 2 (Bea and Bob) for the owner of r1.
-    fn sign(&mut self, operator: usize, motion: &Motion) -> Option<String> {
+    fn submit_operator_vote(&mut self, operator: usize, motion: &Motion) -> Option<String> {
         self.counter += 1;
         let applied = self.replicas.submit_request(
             operator,
@@ -180,14 +180,14 @@ impl ConductHarness {
         operator_refusal(&self.record_changes(applied)).as_ref().map(OperatorRefusal::to_string)
     }
 
-    fn pass_motion(&mut self, motion: &Motion) {
-        assert_eq!([0, 1].map(|operator| self.sign(operator, motion)), [None, None]);
+    fn vote_with_both_owners(&mut self, motion: &Motion) {
+        assert_eq!([0, 1].map(|operator| self.submit_operator_vote(operator, motion)), [None, None]);
     }
 
     fn change_settings(&mut self, change: impl FnOnce(&mut ConductSettings)) {
         let mut settings = self.overview().settings;
         change(&mut settings);
-        self.pass_motion(&Motion::Settings { settings });
+        self.vote_with_both_owners(&Motion::Settings { settings });
     }
 
     fn overview(&self) -> ConductOverview {
@@ -202,11 +202,11 @@ impl ConductHarness {
         self.overview().replicas.swap_remove(replica)
     }
 
-    fn patterns(&self, replica: usize) -> Vec<ConductPattern> {
+    fn misbehaviour_patterns(&self, replica: usize) -> Vec<ConductPattern> {
         self.replica_summary(replica).patterns.iter().map(|noted| noted.pattern).collect()
     }
 
-    fn responses(&self, replica: usize) -> Vec<ConductResponse> {
+    fn penalties(&self, replica: usize) -> Vec<ConductResponse> {
         self.replica_summary(replica).responses.into_iter().collect()
     }
 }
@@ -235,14 +235,14 @@ fn each_kind_of_misbehaviour_is_recorded_while_it_lasts_and_none_in_a_healthy_co
     assert_eq!(calm.facts, []);
     for (seen, pattern) in cases {
         let mut watched = calm.clone();
-        watched.run_windows_with_r2(4, seen);
+        watched.run_windows_with_replica_2_counts(4, seen);
         assert_eq!(
-            (watched.patterns(2), watched.responses(2)),
+            (watched.misbehaviour_patterns(2), watched.penalties(2)),
             (vec![pattern], vec![ConductResponse::Noted])
         );
         assert_eq!(watched.replica_summary(2).patterns[0].witnesses, [0, 1, 3].map(replica_index).into());
         watched.run_healthy_windows(7);
-        assert_eq!((watched.patterns(2), watched.responses(2)), (vec![], vec![]), "{pattern}");
+        assert_eq!((watched.misbehaviour_patterns(2), watched.penalties(2)), (vec![], vec![]), "{pattern}");
         assert!(
             watched.facts.iter().all(|fact| fact.replica().is_none_or(|replica| replica == replica_index(2)))
         );
@@ -251,7 +251,7 @@ fn each_kind_of_misbehaviour_is_recorded_while_it_lasts_and_none_in_a_healthy_co
 
 /// Checks rule COND-P2.
 #[test]
-fn a_pattern_needs_enough_observers_and_a_high_enough_rate() {
+fn misbehaviour_is_recorded_only_with_enough_observers_and_a_high_enough_rate() {
     const ONE_THIRD_OF_VOTES_WITHHELD: PeerWindowCounts =
         &[(Messages, 10), (VotesAwaited, 9), (VotesWithheld, 3)];
     let cases = [
@@ -283,23 +283,23 @@ fn one_broken_link_is_not_misbehaviour_but_reaching_only_a_few_peers_is() {
         watched.run_windows(4, |observer, peer| {
             if peer == 2 && observers.contains(&observer) { NO_MESSAGES } else { HEALTHY_COUNTS }
         });
-        (watched.patterns(2), watched.overview().reach.problems())
+        (watched.misbehaviour_patterns(2), watched.overview().reach.problems())
     };
     assert_eq!(unheard_by(&[0]), (vec![], vec!["bad link between r0 and r2".to_owned()]));
     assert_eq!(unheard_by(&[0, 1]).0, [ConductPattern::Selective]);
     let mut watched = ConductHarness::new(4);
     watched.values[2] = None;
     watched.run_healthy_windows(6);
-    assert_eq!(watched.patterns(2), [ConductPattern::Absent]);
+    assert_eq!(watched.misbehaviour_patterns(2), [ConductPattern::Absent]);
     assert_eq!(watched.overview().reach.problems(), ["partition: r0, r1, r3 | r2"]);
     watched.values[2] = Some(50);
     watched.run_healthy_windows(1);
-    assert_eq!(watched.patterns(2), [], "the pattern clears as soon as r2 is back");
+    assert_eq!(watched.misbehaviour_patterns(2), [], "the pattern clears as soon as r2 is back");
 }
 
 /// Checks rule COND-P6.
 #[test]
-fn a_link_that_is_down_in_both_directions_excuses_slowness() {
+fn missing_votes_are_not_misbehaviour_if_a_link_is_down_in_both_directions() {
     for (deaf, expected) in
         [(&[(0, 2), (2, 0)][..], vec![]), (&[(2, 0)], vec![ConductPattern::WithholdsVotes])]
     {
@@ -313,7 +313,7 @@ fn a_link_that_is_down_in_both_directions_excuses_slowness() {
                 HEALTHY_COUNTS
             }
         });
-        assert_eq!(watched.patterns(2), expected);
+        assert_eq!(watched.misbehaviour_patterns(2), expected);
     }
 }
 
@@ -328,24 +328,26 @@ fn reports_far_outside_the_merged_interval_count_as_misbehaviour() {
         let mut watched = ConductHarness::new(4);
         watched.values[2] = Some(value);
         watched.run_healthy_windows(4);
-        assert_eq!(watched.patterns(2), expected, "{value}");
+        assert_eq!(watched.misbehaviour_patterns(2), expected, "{value}");
     }
 }
 
 /// Checks rule COND-S2.
 #[test]
-fn replayed_or_forged_statements_penalize_no_replica() {
+fn replayed_or_forged_conduct_statements_penalize_no_replica() {
     let mut watched = ConductHarness::new(4);
     watched.run_healthy_windows(2);
-    let replayed = watched.statement(2, 101, &watched.totals[2]);
-    let older = watched.statement(2, 100, &ConductCounts::default());
-    let mut forged = watched.statement(3, 102, &"anything");
+    let replayed = watched.signed_conduct_statement(2, 101, &watched.totals[2]);
+    let older = watched.signed_conduct_statement(2, 100, &ConductCounts::default());
+    let mut forged = watched.signed_conduct_statement(3, 102, &"anything");
     forged.signed.header.observer = replica_index(2);
     let mut stranger = forged.clone();
     stranger.signed.header.observer = replica_index(9);
-    let swollen =
-        ConductStatement { totals: vec![0; 100_000], ..watched.statement(2, 102, &watched.totals[2]) };
-    let early = watched.statement(2, 106, &watched.totals[2]);
+    let swollen = ConductStatement {
+        totals: vec![0; 100_000],
+        ..watched.signed_conduct_statement(2, 102, &watched.totals[2])
+    };
+    let early = watched.signed_conduct_statement(2, 106, &watched.totals[2]);
     let before = watched.replicas.state.root();
     for (statement, why) in [
         (replayed, ReportRefusal::Duplicate),
@@ -369,11 +371,11 @@ fn an_invalid_statement_counts_against_its_signer_and_two_statements_for_one_win
         calm.totals[2].iter().chain([(replica_index(peer), VotesWithheld, 1)]).collect::<ConductCounts>()
     };
     for statement in [
-        calm.statement(2, 102, &ConductCounts::default()),
-        calm.statement(2, 102, &vec![0_u8; 100_000]),
-        calm.statement(2, 102, &7_u8),
-        calm.statement(2, 102, &with(2)),
-        calm.statement(2, 102, &with(4)),
+        calm.signed_conduct_statement(2, 102, &ConductCounts::default()),
+        calm.signed_conduct_statement(2, 102, &vec![0_u8; 100_000]),
+        calm.signed_conduct_statement(2, 102, &7_u8),
+        calm.signed_conduct_statement(2, 102, &with(2)),
+        calm.signed_conduct_statement(2, 102, &with(4)),
     ] {
         let mut watched = calm.clone();
         assert_eq!(
@@ -382,9 +384,9 @@ fn an_invalid_statement_counts_against_its_signer_and_two_statements_for_one_win
         );
         watched.window += 1;
         watched.run_healthy_windows(1);
-        assert_eq!(watched.patterns(2), [ConductPattern::FalseStatements]);
+        assert_eq!(watched.misbehaviour_patterns(2), [ConductPattern::FalseStatements]);
     }
-    let second = calm.statement(2, 101, &with(0));
+    let second = calm.signed_conduct_statement(2, 101, &with(0));
     calm.apply(ControlCommand::Conduct(second));
     let summary = calm.replica_summary(2);
     assert_eq!((summary.standing, summary.offences[0].kind), (40, EvidenceKind::DoubleReport));
@@ -398,12 +400,12 @@ fn an_invalid_statement_counts_against_its_signer_and_two_statements_for_one_win
 }
 
 #[test]
-fn rules_1_do_not_support_conduct() {
+fn rules_version_1_does_not_support_conduct_tracking() {
     let mut watched = ConductHarness::from_replicas(FoldHarness::with_genesis(
         4,
         Genesis { rules: Rules::One, ..super::genesis() },
     ));
-    let [one, other] = [1_u8, 2].map(|totals| watched.statement(2, 100, &totals));
+    let [one, other] = [1_u8, 2].map(|totals| watched.signed_conduct_statement(2, 100, &totals));
     let committee = watched.replicas.state.committee();
     let evidence = Evidence::contradiction(
         replica_index(2),
@@ -416,7 +418,9 @@ fn rules_1_do_not_support_conduct() {
         [FoldChange::EvidenceRefused { .. }]
     ));
     assert!(
-        watched.sign(0, &Motion::EndDrill {}).is_some_and(|why| why.contains("unknown variant `conduct`"))
+        watched
+            .submit_operator_vote(0, &Motion::EndDrill {})
+            .is_some_and(|why| why.contains("unknown variant `conduct`"))
     );
     assert!(matches!(watched.submit_offence(2).changes[..], [FoldChange::EvidenceLogged(_)]));
 }
@@ -433,13 +437,13 @@ fn run_false_accusations(n: u8, accusers: usize, lies: &[PeerWindowCounts]) -> V
     }
     for replica in accusers..usize::from(n) {
         for operator in [0, 1] {
-            watched.sign(operator, &Motion::Quarantine { replica: replica_index(replica) });
+            watched.submit_operator_vote(operator, &Motion::Quarantine { replica: replica_index(replica) });
         }
     }
     watched.overview().replicas.split_off(accusers)
 }
 
-const LIES: [PeerWindowCounts; 6] = [
+const FALSE_ACCUSATION_COUNTS: [PeerWindowCounts; 6] = [
     NO_MESSAGES,
     NO_VOTES,
     LATE_PROPOSALS,
@@ -459,7 +463,7 @@ proptest! {
     #[test]
     fn f_false_accusers_cannot_penalize_an_honest_replica(
         n in prop::sample::select(&[4_u8, 5, 7][..]),
-        lies in prop::collection::vec(prop::sample::select(&LIES[..]), 1..5),
+        lies in prop::collection::vec(prop::sample::select(&FALSE_ACCUSATION_COUNTS[..]), 1..5),
     ) {
         for summary in run_false_accusations(n, usize::from(n == 7) + 1, &lies) {
             prop_assert_eq!((summary.standing, summary.responses), (100, BTreeSet::new()));

@@ -15,7 +15,7 @@ use quorate_documents::{
     policy::{Approvals, OwnersApproval},
 };
 
-fn slots(slots: u32) -> DesiredState {
+fn pool_state_with_slots(slots: u32) -> DesiredState {
     DesiredState::Slots { slots }
 }
 
@@ -56,7 +56,9 @@ impl FoldHarness {
         self.close_window_with_all_reports(window + 2, &queue_summary(before));
         let mut changes = Vec::new();
         for replica in 0..self.keys.len() {
-            changes.extend(self.report(replica, window + 3, window * 10 + 42, &queue_summary(after)).changes);
+            changes.extend(
+                self.submit_report(replica, window + 3, window * 10 + 42, &queue_summary(after)).changes,
+            );
         }
         let [(seq, effect)] = evaluated_effects(&changes)[..] else {
             panic!("expected exactly one evaluated plan: {changes:?}")
@@ -119,7 +121,7 @@ fn the_effect_of_an_applied_plan_is_evaluated_from_merged_readings() {
     for (name, values, outcomes, expected) in cases {
         let mut replicas = FoldHarness::with_agreed_time(4);
         for (replica, value) in [10, 60, 70, 900].into_iter().enumerate() {
-            replicas.report(replica, 100, 1012, &queue_summary(value));
+            replicas.submit_report(replica, 100, 1012, &queue_summary(value));
         }
         let plan = plan(&replicas.state, 1, Digest::ZERO, 1012);
         replicas.log_plan(&plan);
@@ -130,7 +132,7 @@ fn the_effect_of_an_applied_plan_is_evaluated_from_merged_readings() {
         replicas.close_window_with_all_reports(101, &queue_summary(500));
         let mut changes = Vec::new();
         for (replica, value) in values.into_iter().enumerate() {
-            changes = replicas.report(replica, 103, 1042, &queue_summary(value)).changes;
+            changes = replicas.submit_report(replica, 103, 1042, &queue_summary(value)).changes;
         }
         assert_eq!(evaluated_effects(&changes), [(plan.seq, expected)], "{name}");
         let again = replicas.close_window_with_all_reports(104, &queue_summary(200));
@@ -143,8 +145,8 @@ fn the_effect_of_an_applied_plan_is_evaluated_from_merged_readings() {
 /// and the symptom ends at 50.
 #[test]
 fn a_shadow_mode_plan_is_scored_once_by_what_happened_without_it() {
-    type Step = fn(&mut FoldHarness, &Plan);
-    let rows: [(&str, Step, i64, &[AdviceOutcome]); 6] = [
+    type ScenarioStep = fn(&mut FoldHarness, &Plan);
+    let rows: [(&str, ScenarioStep, i64, &[AdviceOutcome]); 6] = [
         ("the symptom cleared by itself", |_, _| {}, 50, &[AdviceOutcome::Needless]),
         ("the symptom is unchanged", |_, _| {}, 70, &[AdviceOutcome::Regretted]),
         ("the symptom is weaker but persists", |_, _| {}, 51, &[AdviceOutcome::Unknown]),
@@ -178,7 +180,7 @@ fn a_shadow_mode_plan_is_scored_once_by_what_happened_without_it() {
     for (what, step, value, expected) in rows {
         let mut replicas = FoldHarness::with_agreed_time(4);
         for (replica, value) in [10, 60, 70, 900].into_iter().enumerate() {
-            replicas.report(replica, 100, 1012, &queue_summary(value));
+            replicas.submit_report(replica, 100, 1012, &queue_summary(value));
         }
         let plan = plan(&replicas.state, 1, Digest::ZERO, 1012);
         assert_eq!(replicas.state.record_advice("backlog", &Advice::new(plan.clone())), None);
@@ -186,7 +188,8 @@ fn a_shadow_mode_plan_is_scored_once_by_what_happened_without_it() {
         let mut scores = Vec::new();
         for window in 101..105 {
             for replica in 0..4 {
-                let applied = replicas.report(replica, window, window * 10 + 12, &queue_summary(value));
+                let applied =
+                    replicas.submit_report(replica, window, window * 10 + 12, &queue_summary(value));
                 scores.extend(applied.changes.into_iter().filter_map(|change| {
                     let FoldChange::AdviceScored { regret, .. } = change else { return None };
                     Some(regret)
@@ -203,7 +206,7 @@ fn a_shadow_mode_plan_is_scored_once_by_what_happened_without_it() {
 
 /// Checks rule FOLD-E3.
 #[test]
-fn slower_growth_after_a_plan_is_not_a_failure() {
+fn a_plan_has_not_failed_if_its_symptom_grows_more_slowly_afterwards() {
     // Each row: the queue length in the three windows before the plan, and three windows after it. In the
     // plan's window the length is 60.
     let cases = [
@@ -239,7 +242,7 @@ fn a_newer_plan_leaves_the_older_ones_effect_inconclusive() {
 /// Checks rule FOLD-E3 with a series that is exported every other window. A value that was sampled before a
 /// plan and is still being reused does not show that plan's effect.
 #[test]
-fn a_value_from_before_the_plan_is_inconclusive() {
+fn a_plans_effect_is_inconclusive_if_no_sample_arrived_after_it() {
     for (came_since, expected) in [(false, PlanEffect::Inconclusive), (true, PlanEffect::Worse)] {
         let mut replicas = FoldHarness::with_agreed_time(4);
         for window in 100..105 {
@@ -254,7 +257,8 @@ fn a_value_from_before_the_plan_is_inconclusive() {
         replicas.close_window_with_all_reports(105, &summary(&[]));
         replicas
             .close_window_with_all_reports(106, &if came_since { queue_summary(60) } else { summary(&[]) });
-        let changes = (0..4).flat_map(|replica| replicas.report(replica, 107, 1082, &summary(&[])).changes);
+        let changes =
+            (0..4).flat_map(|replica| replicas.submit_report(replica, 107, 1082, &summary(&[])).changes);
         assert_eq!(evaluated_effects(&changes.collect::<Vec<_>>()), [(plan.seq, expected)]);
     }
 }
@@ -298,7 +302,8 @@ fn a_plan_that_is_applied_late_still_gets_its_full_evaluation_period() {
             let seconds = (window + 1) * 10 + 2;
             let length = if window == 102 { 100 } else { 90 };
             for replica in 0..4 {
-                let changes = replicas.report(replica, window, seconds, &queue_summary(length)).changes;
+                let changes =
+                    replicas.submit_report(replica, window, seconds, &queue_summary(length)).changes;
                 judged.extend(evaluated_effects(&changes).into_iter().map(|(_, effect)| (window, effect)));
             }
         }
@@ -310,7 +315,7 @@ fn a_plan_that_is_applied_late_still_gets_its_full_evaluation_period() {
 #[test]
 fn a_target_records_each_policys_results_and_the_last_failed_plan() {
     let mut replicas = FoldHarness::with_agreed_time(4);
-    let (start, made) = (slots(8), slots(12));
+    let (start, made) = (pool_state_with_slots(8), pool_state_with_slots(12));
     assert_eq!(replicas.run_plan(100, [60, 60], |plan| plan), PlanEffect::Worse);
     let known = replicas.pool_state_after_window(104);
     let policy = Digest::of_value(&replicas.state.genesis().policies[0]);
@@ -334,10 +339,10 @@ fn a_target_records_each_policys_results_and_the_last_failed_plan() {
         record(0, 1, 1, 1),
         "an inconclusive effect keeps the failure streak"
     );
-    let again = |plan| Plan { desired: slots(13), ..plan };
+    let again = |plan| Plan { desired: pool_state_with_slots(13), ..plan };
     assert_eq!(replicas.run_plan(115, [60, 90], again), PlanEffect::Worse);
     assert_eq!(replicas.pool_state_after_window(119).records["backlog"], record(0, 2, 1, 2));
-    let once_more = |plan| Plan { desired: slots(14), ..plan };
+    let once_more = |plan| Plan { desired: pool_state_with_slots(14), ..plan };
     assert_eq!(replicas.run_plan(120, [60, 5], once_more), PlanEffect::Better);
     let known = replicas.pool_state_after_window(124);
     assert_eq!((known.failed, known.records["backlog"]), (None, record(1, 2, 1, 0)));
@@ -352,7 +357,7 @@ fn a_target_records_the_last_notification_of_each_policy() {
     asks.change = Doing::Notify;
     genesis.policies[1].action = Some(asks.clone());
     let mut replicas = FoldHarness::with_genesis(4, genesis);
-    replicas.tick_all_replicas(START_SECS);
+    replicas.submit_all_clocks(START_SECS);
     let reported = |policy, since| DesiredState::Told {
         policy: ShortName::new(policy).expect("a valid name"),
         since: at(since),
@@ -395,7 +400,7 @@ fn a_target_records_the_last_notification_of_each_policy() {
 
 /// Checks rule FOLD-E6.
 #[test]
-fn a_resume_clears_failures_and_a_stop_does_not() {
+fn resuming_a_target_clears_its_plan_failures_but_stopping_it_does_not() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     replicas.run_plan(100, [60, 60], |plan| plan);
     replicas.submit_request(1, 1, stop(&["pool"]));
@@ -430,14 +435,14 @@ fn a_plan_has_helped_when_its_policys_expression_becomes_false() {
         [(20, PlanEffect::Better), (21, PlanEffect::Inconclusive), (900, PlanEffect::Inconclusive)]
     {
         let mut replicas = FoldHarness::with_genesis(4, genesis.clone());
-        replicas.tick_all_replicas(START_SECS);
+        replicas.submit_all_clocks(START_SECS);
         assert_eq!(replicas.run_plan(100, [60, after], |plan| plan), expected, "{after}");
     }
 }
 
 /// Checks rule FOLD-E9.
 #[test]
-fn a_fallback_is_inconclusive_and_not_in_the_track_record() {
+fn a_fallback_plan_is_inconclusive_and_not_counted_in_its_policys_results() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     let fallback = |plan| Plan { reason: PlanReason::Fallback, ..plan };
     assert_eq!(replicas.run_plan(100, [60, 900], fallback), PlanEffect::Inconclusive);
@@ -462,7 +467,7 @@ fn a_plan_is_refused_while_too_many_other_targets_are_changing() {
         let (mut replicas, pool, dag) = two_plans(genesis);
         assert_eq!(plan_refusal(&replicas.log_plan(&pool)), None);
         let mut later = replicas.clone();
-        later.tick_all_replicas(START_SECS + 20);
+        later.submit_all_clocks(START_SECS + 20);
         assert_eq!(
             plan_refusal(&later.log_plan(&dag)),
             None,
@@ -478,7 +483,7 @@ fn a_plan_is_refused_while_too_many_other_targets_are_changing() {
 /// Returns a harness and one plan for each of its two targets.
 fn two_plans(genesis: Genesis) -> (FoldHarness, Plan, Plan) {
     let mut replicas = FoldHarness::with_genesis(4, genesis);
-    replicas.tick_all_replicas(START_SECS);
+    replicas.submit_all_clocks(START_SECS);
     let pool = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
     let dag = Plan {
         target: target_id("dag"),

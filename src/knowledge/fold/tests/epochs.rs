@@ -2,8 +2,8 @@
 //! to FOLD-N6).
 
 use super::{
-    operators::{ANA, BEA, bind, numbered_agent_key, operator_refusal, resume, stop},
-    policies::change,
+    operators::{ANA, BEA, bind_agent_key, numbered_agent_key, operator_refusal, resume, stop},
+    policies::policy_change_request,
     *,
 };
 use crate::{
@@ -30,7 +30,7 @@ impl FoldHarness {
     }
 }
 
-fn bytes(state: &ReplicatedState) -> Vec<u8> {
+fn serialize_state(state: &ReplicatedState) -> Vec<u8> {
     borsh::to_vec(state).expect("in memory")
 }
 
@@ -42,7 +42,7 @@ fn time_windows_and_plans_carry_over_to_a_new_committee() {
     assert_eq!(plan_refusal(&first.log_plan(&old)), None);
     let unlogged = Plan { seq: CycleNumber::new(2), ..plan(&first.state, 2, digest(&old), 1022) };
     let late = first.certify(&unlogged, 3);
-    first.report(0, 101, 1022, &summary(&[("queue", 200)]));
+    first.submit_report(0, 101, 1022, &summary(&[("queue", 200)]));
 
     // Two members stay, at different indexes, and three are new.
     let members = [3, 7, 0, 8, 9];
@@ -52,7 +52,7 @@ fn time_windows_and_plans_carry_over_to_a_new_committee() {
 
     // A new member restores the same state as the others, including the plan that the former committee
     // certified.
-    let written = bytes(&second.state);
+    let written = serialize_state(&second.state);
     let newcomer = FoldHarness::new(4).next_epoch(&members, operators());
     let restored = newcomer.state.decode_state(&mut &written[..]).expect("the encoded state is valid");
     assert_eq!(restored.root(), second.state.root());
@@ -60,14 +60,14 @@ fn time_windows_and_plans_carry_over_to_a_new_committee() {
 
     // FOLD-N1: only two of the five members have a time, so agreed time waits for two more.
     for (replica, moves) in [(1, false), (3, true)] {
-        let is_moved = !second.tick(replica, 1040).changes.is_empty();
+        let is_moved = !second.submit_clock(replica, 1040).changes.is_empty();
         assert_eq!(is_moved, moves, "r{replica}");
     }
 
     // FOLD-N2: the report for window 101 is discarded.
-    let applied = (0..5).map(|replica| second.report(replica, 103, 1042, &summary(&[("queue", 200)])));
+    let applied = (0..5).map(|replica| second.submit_report(replica, 103, 1042, &summary(&[("queue", 200)])));
     let last = applied.last().expect("there are replicas");
-    assert_eq!(gaps(&last), [(101, 102, 2)]);
+    assert_eq!(window_gaps(&last), [(101, 102, 2)]);
 
     // FOLD-N3.
     let refused = second.apply(ControlCommand::Certified { envelope: late });
@@ -77,11 +77,11 @@ fn time_windows_and_plans_carry_over_to_a_new_committee() {
 }
 
 #[test]
-fn a_removed_operators_pending_signatures_are_dropped_but_their_stop_remains() {
+fn removing_an_operator_drops_their_pending_signatures_but_keeps_their_targets_stopped() {
     let mut first = FoldHarness::with_agreed_time(4);
     let evidence = first.double_vote(2, 9);
     first.apply(ControlCommand::Evidence(evidence));
-    let fewer = change(&first.state, &first.state.genesis().policies[..1]);
+    let fewer = policy_change_request(&first.state, &first.state.genesis().policies[..1]);
     for operator in [ANA, BEA] {
         first.submit_accepted(operator, 1, stop(&["pool"]));
     }
@@ -97,7 +97,7 @@ fn a_removed_operators_pending_signatures_are_dropped_but_their_stop_remains() {
     let is_stopped =
         |replicas: &FoldHarness| replicas.state.operations().target(1).expect("pool").is_stopped();
     assert!(is_stopped(&second));
-    let written = bytes(&second.state);
+    let written = serialize_state(&second.state);
     assert!(second.state.decode_state(&mut &written[..]).is_ok());
 
     // The owner's operator lifts the stop. A counter from the previous epoch cannot be reused.
@@ -107,23 +107,23 @@ fn a_removed_operators_pending_signatures_are_dropped_but_their_stop_remains() {
 }
 
 /// Returns a cluster created by four owners, and a valid next root.
-pub(super) fn bootstrapped() -> (FoldHarness, Root) {
-    bootstrapped_with_rules(Rules::NEWEST)
+pub(super) fn cluster_and_next_root() -> (FoldHarness, Root) {
+    cluster_and_next_root_with_rules(Rules::NEWEST)
 }
 
-fn bootstrapped_with_rules(rules: Rules) -> (FoldHarness, Root) {
+fn cluster_and_next_root_with_rules(rules: Rules) -> (FoldHarness, Root) {
     let genesis = Genesis { rules, ..genesis() };
     let first = Root { genesis: genesis.digest(), ..root() };
     let first = VerifiedRoot::verify_first(&signed_envelope(ROOT_TYPE, first.to_bytes(), &owner_keys()))
         .expect("all have signed");
     let state = ReplicatedState::new(genesis, first.committee().clone(), first.operators().clone());
     let mut replicas = FoldHarness { keys: replica_keys(), state: state.expect("the genesis is checked") };
-    replicas.tick_all_replicas(START_SECS);
+    replicas.submit_all_clocks(START_SECS);
     let (cluster, genesis) = (first.committee().cluster(), first.root().genesis);
     (replicas, Root { cluster, prev: cluster, genesis, ..next_root() })
 }
 
-fn replica(seed: u8) -> RootReplica {
+fn root_replica_entry(seed: u8) -> RootReplica {
     let key = SecretKey::from_seed(&[seed; 32]).public();
     let ed25519 = Digest::from_bytes(key.to_bytes());
     RootReplica {
@@ -158,7 +158,7 @@ impl FoldHarness {
 
 #[test]
 fn the_first_root_that_enough_owners_signed_ends_the_epoch() {
-    let (mut replicas, next) = bootstrapped();
+    let (mut replicas, next) = cluster_and_next_root();
     let before = replicas.state.root();
     assert!(matches!(replicas.end_epoch(&next, 2), Some(RootRefusal::NotVerified(_))));
     assert_eq!((replicas.state.next_root(), replicas.state.root()), (None, before), "nothing has changed");
@@ -174,44 +174,44 @@ fn the_first_root_that_enough_owners_signed_ends_the_epoch() {
 
 #[test]
 fn a_new_epoch_needs_a_quorum_of_existing_replicas() {
-    type Change = fn(&mut Vec<RootReplica>);
+    type ReplicaListEdit = fn(&mut Vec<RootReplica>);
     type ExpectedRefusalCounts = Option<(usize, usize)>;
-    let cases: [(&str, Change, ExpectedRefusalCounts); 6] = [
-        ("one of four is replaced", |all| all[3] = replica(50), None),
+    let cases: [(&str, ReplicaListEdit, ExpectedRefusalCounts); 6] = [
+        ("one of four is replaced", |all| all[3] = root_replica_entry(50), None),
         (
             "two of four are replaced",
-            |all| all[2..].clone_from_slice(&[replica(50), replica(51)]),
+            |all| all[2..].clone_from_slice(&[root_replica_entry(50), root_replica_entry(51)]),
             Some((2, 3)),
         ),
-        ("one more", |all| all.push(replica(50)), None),
+        ("one more", |all| all.push(root_replica_entry(50)), None),
         (
             "three more, so a quorum needs a new replica",
-            |all| all.extend([50, 51, 52].map(replica)),
+            |all| all.extend([50, 51, 52].map(root_replica_entry)),
             Some((4, 5)),
         ),
         ("one leaves", |all| all.truncate(3), None),
         ("three leave", |all| all.truncate(1), None),
     ];
     for (what, change, refused) in cases {
-        let (mut replicas, mut next) = bootstrapped();
+        let (mut replicas, mut next) = cluster_and_next_root();
         change(&mut next.replicas);
         let refused = refused.map(|(stay, needed)| RootRefusal::TooFewStay { stay, needed });
         assert_eq!(replicas.end_epoch(&next, 4), refused, "{what}");
     }
     // Growing from one replica to two is allowed, although the quorum is then both.
-    let (mut replicas, mut next) = bootstrapped();
+    let (mut replicas, mut next) = cluster_and_next_root();
     next.replicas.truncate(1);
     assert_eq!(replicas.end_epoch(&next, 4), None);
     let alone = replicas.state.next_root().expect("the root ended the epoch").clone();
     replicas.state = replicas.state.into_next_epoch(alone.committee().clone(), alone.operators().clone());
     let mut two = Root { epoch: Epoch::new(3), prev: alone.committee().root(), ..next };
-    two.replicas.push(replica(50));
+    two.replicas.push(root_replica_entry(50));
     assert_eq!(replicas.end_epoch_signed_by(&two, &[&owner_keys()[..], &replica_keys()[..1]].concat()), None);
 }
 
 #[test]
 fn a_root_that_conflicts_with_the_current_state_is_refused() {
-    let (mut replicas, next) = bootstrapped();
+    let (mut replicas, next) = cluster_and_next_root();
     // Agreed time is still the start time.
     let tomorrow = at(START_SECS + 24 * 3600);
     let short = |not_after| Root { not_after, ..next.clone() };
@@ -227,7 +227,7 @@ fn a_root_that_conflicts_with_the_current_state_is_refused() {
     };
     assert!(why.contains("pool") && why.contains("owner-0"), "{why}");
 
-    replicas.submit_accepted(ANA, 1, bind("pool", &numbered_agent_key(1)));
+    replicas.submit_accepted(ANA, 1, bind_agent_key("pool", &numbered_agent_key(1)));
     let mut taken = next.clone();
     taken.operators[2].ed25519 = Digest::from_bytes(numbered_agent_key(1).public().to_bytes());
     assert_eq!(replicas.end_epoch(&taken, 4), Some(RootRefusal::AgentKeyTaken(target_id("pool"))));
@@ -237,7 +237,7 @@ fn a_root_that_conflicts_with_the_current_state_is_refused() {
 
 #[test]
 fn a_new_epoch_can_upgrade_the_rules_but_not_downgrade_them() {
-    let (mut replicas, next) = bootstrapped_with_rules(Rules::One);
+    let (mut replicas, next) = cluster_and_next_root_with_rules(Rules::One);
     replicas.close_window_with_all_reports(100, &summary(&[("queue", 200)]));
     let logged = plan(&replicas.state, 1, Digest::ZERO, 1012);
     assert_eq!(plan_refusal(&replicas.log_plan(&logged)), None);
@@ -258,7 +258,7 @@ fn a_new_epoch_can_upgrade_the_rules_but_not_downgrade_them() {
     assert_eq!(replicas.end_epoch(&with(3), 4), None);
 
     // The epoch's final state is encoded under the old rules and decoded by a replica that runs the new ones.
-    let ended = bytes(&replicas.state);
+    let ended = serialize_state(&replicas.state);
     let root = replicas.state.next_root().expect("the root ended the epoch").clone();
     let first = Root { genesis: next.genesis, ..self::root() };
     let first = VerifiedRoot::verify_first(&signed_envelope(ROOT_TYPE, first.to_bytes(), &owner_keys()))
@@ -271,20 +271,20 @@ fn a_new_epoch_can_upgrade_the_rules_but_not_downgrade_them() {
         .expect("the previous epoch's final state is valid");
     assert_eq!((begun.genesis().rules, begun.now()), (Rules::Three, replicas.state.now()));
     assert_eq!(begun.newest_plans().next().map(|plan| plan.digest()), Some(digest(&logged)));
-    let written = bytes(&begun);
+    let written = serialize_state(&begun);
     assert_eq!(
         newcomer.decode_state(&mut &written[..]).expect("the encoded state is valid").root(),
         begun.root()
     );
 
-    let (mut replicas, next) = bootstrapped();
+    let (mut replicas, next) = cluster_and_next_root();
     let older = Root { rules: Some(2), ..next };
     assert_eq!(replicas.end_epoch(&older, 4), Some(RootRefusal::Rules { asked: 2, least: 3, newest: 3 }));
 }
 
 #[test]
 fn after_quorum_loss_cycle_numbers_jump_and_every_target_is_on_hold() {
-    let (mut replicas, next) = bootstrapped();
+    let (mut replicas, next) = cluster_and_next_root();
     replicas.close_window_with_all_reports(100, &summary(&[("queue", 200)]));
     let recovery = RecoveryPoint { height: Height::new(7), state: Digest::ZERO, chunks: 1, bytes: 9 };
     let next = Root { recovery: Some(recovery), ..next };
@@ -297,7 +297,7 @@ fn after_quorum_loss_cycle_numbers_jump_and_every_target_is_on_hold() {
     let cycle = replicas.state.cycle().number();
     replicas.state = replicas.state.into_next_epoch(before.committee().clone(), before.operators().clone());
     assert_eq!(replicas.state.cycle().number(), cycle + (1 << 32));
-    let written = bytes(&replicas.state);
+    let written = serialize_state(&replicas.state);
     assert_eq!(
         replicas.state.decode_state(&mut &written[..]).expect("the encoded state is valid").root(),
         replicas.state.root()
@@ -322,7 +322,7 @@ fn after_quorum_loss_cycle_numbers_jump_and_every_target_is_on_hold() {
 
 #[test]
 fn a_new_epoch_can_change_the_parameters() {
-    let (mut replicas, next) = bootstrapped();
+    let (mut replicas, next) = cluster_and_next_root();
     replicas.close_window_with_all_reports(100, &summary(&[("queue", 200)]));
     let closed = replicas.state.newest_closed().expect("a window is closed");
     let longer = Millis::from_secs(25);
@@ -330,7 +330,7 @@ fn a_new_epoch_can_change_the_parameters() {
         EpochParameters { window: Some(longer), series_limit: Some(7), checkpoint_interval: Some(900) };
     let next = Root { parameters, ..next };
     assert_eq!(replicas.end_epoch(&next, 4), None);
-    let ended = bytes(&replicas.state);
+    let ended = serialize_state(&replicas.state);
 
     let first = Root { genesis: next.genesis, ..root() };
     let first = VerifiedRoot::verify_first(&signed_envelope(ROOT_TYPE, first.to_bytes(), &owner_keys()))
@@ -361,13 +361,13 @@ fn a_new_epoch_can_change_the_parameters() {
     // With 10 s windows, window 100 closed at 1010 s. The first new window starts at 1025 s.
     assert_eq!(closed.close(WINDOW), at(1010));
     assert_eq!(begun.newest_closed().map(|window| window.close(longer)), Some(at(1025)));
-    let written = bytes(&begun);
+    let written = serialize_state(&begun);
     assert_eq!(
         newcomer.decode_state(&mut &written[..]).expect("the encoded state is valid").root(),
         begun.root()
     );
 
-    let (mut replicas, next) = bootstrapped_with_rules(Rules::One);
+    let (mut replicas, next) = cluster_and_next_root_with_rules(Rules::One);
     let interval = EpochParameters { checkpoint_interval: Some(900), ..EpochParameters::default() };
     for parameters in [parameters, interval] {
         let too_soon = Some(RootRefusal::ParametersTooSoon);

@@ -29,7 +29,7 @@ fn unconfirmed_samples(unheard: UnconfirmedSources) -> MissedSamples {
 
 /// Submits a different queue length from each replica and returns the closed window. The replicas in `by`
 /// declare `missed` in their reports.
-fn close_with_missed(
+fn close_window_with_missed_samples(
     replicas: &mut FoldHarness,
     window: u64,
     by: &[usize],
@@ -38,7 +38,7 @@ fn close_with_missed(
     let applied = [7, 8, 9, 1].into_iter().enumerate().map(|(replica, queue)| {
         let seen = summary(&[("queue", queue), ("heartbeat", 1)]);
         let missed = if by.contains(&replica) { missed.clone() } else { MissedSamples::Nothing };
-        let header = ReportHeader { missed, ..header(replica, window, (window + 1) * 10 + 2, &seen) };
+        let header = ReportHeader { missed, ..report_header(replica, window, (window + 1) * 10 + 2, &seen) };
         replicas.apply(replicas.signed_report(header, &seen))
     });
     let last = applied.last().expect("there are four");
@@ -62,9 +62,9 @@ fn a_report_is_used_for_the_sources_whose_samples_it_did_not_miss() {
         (MissedSamples::Anything, without_it, "the report counts for no source"),
     ];
     let mut replicas = FoldHarness::with_genesis(4, genesis);
-    replicas.tick_all_replicas(START_SECS);
+    replicas.submit_all_clocks(START_SECS);
     for ((missed, expected, why), window) in rows.into_iter().zip(100..) {
-        let closed = close_with_missed(&mut replicas, window, &[3], &missed);
+        let closed = close_window_with_missed_samples(&mut replicas, window, &[3], &missed);
         let IndicatorReading::Fresh(value) = closed.readings[0] else {
             panic!("{why}: {:?}", closed.readings[0])
         };
@@ -78,12 +78,14 @@ fn a_report_is_used_for_the_sources_whose_samples_it_did_not_miss() {
 #[test]
 fn a_source_that_too_many_replicas_missed_is_unknown_and_others_are_unaffected() {
     let mut replicas = FoldHarness::with_genesis(4, genesis_with_named_source(Rules::Two));
-    replicas.tick_all_replicas(START_SECS);
-    let closed = close_with_missed(&mut replicas, 100, &[1, 2, 3], &missed_samples(&["airflow"], None));
+    replicas.submit_all_clocks(START_SECS);
+    let closed =
+        close_window_with_missed_samples(&mut replicas, 100, &[1, 2, 3], &missed_samples(&["airflow"], None));
     assert_eq!(closed.finality, Finality::Confirmed, "FOLD-W9: the reports still count for finality");
     assert_eq!(closed.readings[0], IndicatorReading::Unknown, "the source is unknown, not silent");
     assert!(closed.series.is_empty(), "all series come from the missed source");
-    let closed = close_with_missed(&mut replicas, 101, &[1, 2, 3], &missed_samples(&["prefect"], None));
+    let closed =
+        close_window_with_missed_samples(&mut replicas, 101, &[1, 2, 3], &missed_samples(&["prefect"], None));
     assert!(matches!(closed.readings[0], IndicatorReading::Fresh(_)) && !closed.series.is_empty());
 }
 
@@ -103,10 +105,10 @@ fn a_replica_that_received_nothing_from_a_source_does_not_report_it_as_silent() 
         ),
     ];
     let mut replicas = FoldHarness::with_genesis(4, genesis_with_named_source(Rules::Two));
-    replicas.tick_all_replicas(START_SECS);
+    replicas.submit_all_clocks(START_SECS);
     for ((missed, by, why), window) in rows.into_iter().zip((100..).step_by(2)) {
         let by: Vec<usize> = (0..by).collect();
-        let seen = close_with_missed(&mut replicas, window, &by, &missed);
+        let seen = close_window_with_missed_samples(&mut replicas, window, &by, &missed);
         let IndicatorReading::Fresh(value) = seen.readings[0] else {
             panic!("{why}: {:?}", seen.readings[0])
         };
@@ -119,7 +121,7 @@ fn a_replica_that_received_nothing_from_a_source_does_not_report_it_as_silent() 
         let applied = (0..4).map(|replica| {
             let missed = if by.contains(&replica) { missed.clone() } else { MissedSamples::Nothing };
             let header =
-                ReportHeader { missed, ..header(replica, window + 1, (window + 2) * 10 + 2, &silent) };
+                ReportHeader { missed, ..report_header(replica, window + 1, (window + 2) * 10 + 2, &silent) };
             replicas.apply(replicas.signed_report(header, &silent))
         });
         let closed = applied.last().expect("there are four");
@@ -137,10 +139,10 @@ fn a_replica_that_received_nothing_from_a_source_does_not_report_it_as_silent() 
 fn rules_1_reject_a_report_with_missed_sources_as_a_command_and_as_evidence() {
     for (rules, is_known) in [(Rules::One, false), (Rules::Two, true)] {
         let mut replicas = FoldHarness::with_genesis(4, genesis_with_named_source(rules));
-        replicas.tick_all_replicas(START_SECS);
+        replicas.submit_all_clocks(START_SECS);
         let seen = summary(&[]);
         let header =
-            ReportHeader { missed: missed_samples(&["airflow"], None), ..header(3, 100, 1012, &seen) };
+            ReportHeader { missed: missed_samples(&["airflow"], None), ..report_header(3, 100, 1012, &seen) };
         let domain = replicas.state.committee().domain(0);
         let statements = [1012, 1013].map(|seconds| {
             let header = ReportHeader { signed_at: at(seconds), ..header.clone() };
@@ -163,10 +165,10 @@ fn an_empty_or_oversized_list_of_missed_sources_is_malformed() {
     let long: Vec<String> = (0..3).map(|n| format!("{n}{}", "s".repeat(100))).collect();
     let long: Vec<&str> = long.iter().map(String::as_str).collect();
     let mut replicas = FoldHarness::with_genesis(4, genesis_with_named_source(Rules::Two));
-    replicas.tick_all_replicas(START_SECS);
+    replicas.submit_all_clocks(START_SECS);
     for missed in [missed_samples(&[], None), missed_samples(&long, None)] {
         let seen = summary(&[]);
-        let header = ReportHeader { missed, ..header(3, 100, 1012, &seen) };
+        let header = ReportHeader { missed, ..report_header(3, 100, 1012, &seen) };
         assert_eq!(replicas.apply(replicas.signed_report(header, &seen)).changes, [FoldChange::Malformed]);
     }
     let long: BTreeSet<SourceId> = long.iter().map(|name| source(name)).collect();

@@ -22,7 +22,7 @@ pub(super) fn stop(names: &[&str]) -> OperatorAction {
     OperatorAction::Stop { targets: select_targets(names), mode: StopMode::Hold }
 }
 
-pub(super) fn revoke(names: &[&str]) -> OperatorAction {
+pub(super) fn stop_and_revoke_plan(names: &[&str]) -> OperatorAction {
     OperatorAction::Stop { targets: select_targets(names), mode: StopMode::Revoked }
 }
 
@@ -49,11 +49,11 @@ fn raw_public_key(key: &SecretKey) -> Digest {
     Digest::from_bytes(key.public().to_bytes())
 }
 
-pub(super) fn bind(target: &str, key: &SecretKey) -> OperatorAction {
+pub(super) fn bind_agent_key(target: &str, key: &SecretKey) -> OperatorAction {
     OperatorAction::BindAgent { target: target_id(target), ed25519: raw_public_key(key), replaces: None }
 }
 
-pub(super) fn unbind(target: &str, key: &SecretKey) -> OperatorAction {
+pub(super) fn unbind_agent_key(target: &str, key: &SecretKey) -> OperatorAction {
     OperatorAction::UnbindAgent { target: target_id(target), keyid: key.public().id() }
 }
 
@@ -99,7 +99,7 @@ impl FoldHarness {
         applied
     }
 
-    pub(super) fn modes(&self) -> [Mode; 2] {
+    pub(super) fn target_modes(&self) -> [Mode; 2] {
         [0, 1]
             .map(|index| self.state.operations().target(index).expect("the target is in the genesis").mode())
     }
@@ -143,7 +143,7 @@ fn a_request_not_signed_by_an_operator_for_this_cluster_and_epoch_changes_nothin
     let good = replicas.build_request(stop(&["pool"]), 1);
     let ana = &operator_keys()[ANA];
     let cases = [
-        ("a stranger's", sealed(&good, &agent())),
+        ("a stranger's", sealed(&good, &agent_secret_key())),
         ("a replica's", sealed(&good, &replicas.keys[0])),
         ("another cluster's", sealed(&OperatorRequest { cluster: Digest::of(b"x"), ..good.clone() }, ana)),
         ("another epoch's", sealed(&OperatorRequest { epoch: Epoch::new(2), ..good.clone() }, ana)),
@@ -163,7 +163,7 @@ fn a_request_not_signed_by_an_operator_for_this_cluster_and_epoch_changes_nothin
 
 /// Checks rule FOLD-O2.
 #[test]
-fn a_stale_counter_is_refused_and_a_failed_request_cannot_be_replayed() {
+fn a_request_with_a_stale_counter_is_refused_and_a_failed_request_cannot_be_replayed() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     replicas.submit_accepted(ANA, 5, stop(&["pool"]));
     let replayed = |got, last| Some(OperatorRefusal::OldCounter { got, last });
@@ -178,7 +178,7 @@ fn a_stale_counter_is_refused_and_a_failed_request_cannot_be_replayed() {
     assert_eq!(operator_refusal(&replicas.submit_request(ANA, 7, resume(&["pool"]))), not_stopped);
     replicas.submit_accepted(BEA, 1, stop(&["pool"]));
     assert_eq!(operator_refusal(&replicas.submit_request(ANA, 7, resume(&["pool"]))), duplicate(false));
-    assert_eq!(replicas.modes()[1], Mode::Hold, "each key has a separate counter");
+    assert_eq!(replicas.target_modes()[1], Mode::Hold, "each key has a separate counter");
     assert_eq!(operator_refusal(&replicas.submit_request(BOB, 0, stop(&["pool"]))), replayed(0, 0));
 }
 
@@ -196,9 +196,13 @@ fn one_request_cannot_exhaust_a_keys_counter() {
         operator_refusal(&replicas.submit_request(ANA, far, stop(&["pool"]))),
         ahead(far, MAX_COUNTER_JUMP)
     );
-    assert_eq!(replicas.modes()[1], Mode::Act, "a refused request has no effect and consumes no counter");
+    assert_eq!(
+        replicas.target_modes()[1],
+        Mode::Act,
+        "a refused request has no effect and consumes no counter"
+    );
     replicas.submit_accepted(ANA, MAX_COUNTER_JUMP, stop(&["pool"]));
-    replicas.submit_accepted(ANA, 2 * MAX_COUNTER_JUMP, revoke(&["pool"]));
+    replicas.submit_accepted(ANA, 2 * MAX_COUNTER_JUMP, stop_and_revoke_plan(&["pool"]));
     let most = 3 * MAX_COUNTER_JUMP;
     assert_eq!(
         operator_refusal(&replicas.submit_request(ANA, most + 1, stop(&["pool"]))),
@@ -217,7 +221,7 @@ fn an_expired_resume_does_not_lift_a_later_stop() {
     replicas.submit_accepted(BEA, 1, stop(&["pool"]));
     let applied = replicas.apply(ControlCommand::OperatorRequest { envelope: seal(&withheld) });
     assert_eq!(operator_refusal(&applied), Some(OperatorRefusal::Expired(withheld.expires_at)));
-    assert_eq!(replicas.modes()[1], Mode::Hold);
+    assert_eq!(replicas.target_modes()[1], Mode::Hold);
     let applied = replicas.apply(ControlCommand::OperatorRequest { envelope: seal(&in_time) });
     assert_eq!(operator_refusal(&applied), None, "the expired request did not consume the counter");
 }
@@ -228,26 +232,30 @@ fn a_request_takes_effect_for_all_its_targets_or_for_none() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     let unknown = Some(OperatorRefusal::UnknownTarget(target_id("none")));
     assert_eq!(operator_refusal(&replicas.submit_request(ANA, 1, stop(&["none", "pool"]))), unknown);
-    assert_eq!(replicas.modes(), [Mode::Act, Mode::Act]);
+    assert_eq!(replicas.target_modes(), [Mode::Act, Mode::Act]);
     replicas.submit_accepted(
         BEA,
         1,
         OperatorAction::Stop { targets: TargetSelection::All(AllTargets::All), mode: StopMode::Hold },
     );
-    assert_eq!(replicas.modes(), [Mode::Hold, Mode::Hold]);
+    assert_eq!(replicas.target_modes(), [Mode::Hold, Mode::Hold]);
     // Ana may resume her owner's pool but not the dag. The request names both, so neither is resumed.
     let both = operator_refusal(&replicas.submit_request(ANA, 2, resume(&["dag", "pool"])));
     assert!(matches!(both, Some(OperatorRefusal::NotPermitted { .. })), "{both:?}");
-    assert_eq!(replicas.modes(), [Mode::Hold, Mode::Hold]);
+    assert_eq!(replicas.target_modes(), [Mode::Hold, Mode::Hold]);
     replicas.submit_accepted(ANA, 3, resume_all());
-    assert_eq!(replicas.modes(), [Mode::Hold, Mode::Act], "only the targets that Ana may resume are resumed");
+    assert_eq!(
+        replicas.target_modes(),
+        [Mode::Hold, Mode::Act],
+        "only the targets that Ana may resume are resumed"
+    );
     let nothing = operator_refusal(&replicas.submit_request(ANA, 4, resume_all()));
     assert_eq!(nothing, Some(OperatorRefusal::NothingToResume("ana".to_owned())));
 }
 
 /// Checks rules FOLD-O4 and FOLD-O5.
 #[test]
-fn a_stop_remains_until_its_operator_or_the_owner_lifts_it() {
+fn a_target_stays_stopped_until_the_stopping_operator_or_its_owner_resumes_it() {
     // Each row: the operators who stop owner-0's pool, the operator who resumes it, whether the resume is
     // accepted, and whether the pool is still stopped.
     let cases: [(&[usize], usize, bool, bool); 8] = [
@@ -277,7 +285,7 @@ fn a_stop_remains_until_its_operator_or_the_owner_lifts_it() {
 
 /// Checks rule FOLD-O5.
 #[test]
-fn a_resume_lifts_no_stop_that_its_signer_has_not_seen() {
+fn a_resume_request_removes_only_the_stops_that_its_signer_has_seen() {
     // Each row: the stops of owner-0's pool in order, the operator who resumes it, the stops that the resume
     // acknowledges, and the operators whose stops remain (`None` if the resume is refused).
     type Stops<'a> = &'a [(usize, u64)];
@@ -325,7 +333,7 @@ fn a_resume_lifts_no_stop_that_its_signer_has_not_seen() {
 
 /// Checks rule FOLD-O5.
 #[test]
-fn a_resume_of_all_targets_leaves_those_that_were_stopped_later() {
+fn resuming_all_targets_does_not_resume_those_stopped_after_the_request_was_signed() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     replicas.submit_accepted(BEA, 1, stop(&["pool"]));
     let all = |counter| OperatorAction::Resume {
@@ -334,53 +342,53 @@ fn a_resume_of_all_targets_leaves_those_that_were_stopped_later() {
     };
     replicas.submit_accepted(BEA, 2, stop(&["dag"]));
     replicas.submit_accepted(BEA, 3, all(1));
-    assert_eq!(replicas.modes(), [Mode::Hold, Mode::Act], "the later stop holds");
+    assert_eq!(replicas.target_modes(), [Mode::Hold, Mode::Act], "the later stop holds");
     let later = operator_refusal(&replicas.submit_request(BEA, 4, all(1)));
     let expected = OperatorRefusal::StoppedLater { target: target_id("dag"), operator: "bea".to_owned() };
     assert_eq!(later, Some(expected));
     replicas.submit_accepted(BEA, 5, all(2));
-    assert_eq!(replicas.modes(), [Mode::Act, Mode::Act]);
+    assert_eq!(replicas.target_modes(), [Mode::Act, Mode::Act]);
 }
 
 /// Checks rule FOLD-O4.
 #[test]
-fn stopping_again_never_weakens_a_stop() {
+fn stopping_a_target_again_never_makes_its_mode_less_restrictive() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     replicas.submit_accepted(ANA, 1, stop(&["pool"]));
-    assert_eq!(replicas.modes()[1], Mode::Hold);
-    replicas.submit_accepted(BEA, 1, revoke(&["pool"]));
-    assert_eq!(replicas.modes()[1], Mode::Revoked);
+    assert_eq!(replicas.target_modes()[1], Mode::Hold);
+    replicas.submit_accepted(BEA, 1, stop_and_revoke_plan(&["pool"]));
+    assert_eq!(replicas.target_modes()[1], Mode::Revoked);
     replicas.submit_accepted(BEA, 2, stop(&["pool"]));
     replicas.submit_accepted(ANA, 2, stop(&["pool"]));
-    assert_eq!(replicas.modes()[1], Mode::Revoked);
+    assert_eq!(replicas.target_modes()[1], Mode::Revoked);
     assert_eq!(replicas.state.operations().target(1).expect("the pool exists").stops().count(), 2);
 }
 
 /// Checks rule FOLD-O6.
 #[test]
 fn after_a_resume_the_earlier_plan_stays_on_hold_and_the_next_plan_may_be_applied() {
-    for (request, kept) in [(stop(&["pool"]), Mode::Hold), (revoke(&["pool"]), Mode::Revoked)] {
+    for (request, kept) in [(stop(&["pool"]), Mode::Hold), (stop_and_revoke_plan(&["pool"]), Mode::Revoked)] {
         let mut replicas = FoldHarness::with_agreed_time(4);
         replicas.run_until_cycle(2);
         let first = plan(&replicas.state, 2, Digest::ZERO, 1020);
         assert_eq!(plan_refusal(&replicas.log_plan(&first)), None);
         replicas.submit_accepted(BEA, 1, request);
-        assert_eq!(replicas.modes()[1], kept);
+        assert_eq!(replicas.target_modes()[1], kept);
         let applied = replicas.submit_accepted(ANA, 1, resume(&["pool"]));
-        assert_eq!(replicas.modes()[1], kept, "the plan was logged before the stop");
-        assert_eq!(heads(&applied)[0].targets[1].mode, kept);
+        assert_eq!(replicas.target_modes()[1], kept, "the plan was logged before the stop");
+        assert_eq!(derived_heads(&applied)[0].targets[1].mode, kept);
         replicas.run_until_cycle(3);
         let second = plan(&replicas.state, 3, digest(&first), 1030);
         let applied = replicas.log_plan(&second);
         assert_eq!(plan_refusal(&applied), None);
-        let line = &heads(&applied)[0].targets[1];
+        let line = &derived_heads(&applied)[0].targets[1];
         assert_eq!((line.mode, line.plan), (Mode::Act, digest(&second)));
     }
     // Without a plan, there is nothing to keep on hold.
     let mut replicas = FoldHarness::with_agreed_time(4);
-    replicas.submit_accepted(ANA, 1, revoke(&["pool"]));
+    replicas.submit_accepted(ANA, 1, stop_and_revoke_plan(&["pool"]));
     replicas.submit_accepted(ANA, 2, resume(&["pool"]));
-    assert_eq!(replicas.modes()[1], Mode::Act);
+    assert_eq!(replicas.target_modes()[1], Mode::Act);
 }
 
 /// Checks rule FOLD-O7.
@@ -412,11 +420,11 @@ fn the_snapshot_names_the_stopped_targets_and_who_stopped_them() {
 
 /// Checks rule FOLD-O9.
 #[test]
-fn a_head_follows_an_accepted_stop_or_resume_at_once() {
+fn a_new_head_is_derived_immediately_after_a_target_is_stopped_or_resumed() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     let before = replicas.state.root();
     let numbers = |applied: &AppliedChanges| -> Vec<u64> {
-        heads(applied).iter().map(|head| head.number.number()).collect()
+        derived_heads(applied).iter().map(|head| head.number.number()).collect()
     };
     let applied = replicas.submit_accepted(ANA, 1, stop(&["pool"]));
     let FoldChange::OperatorRequestLogged { heads: reported, request } = &applied.changes[0] else {
@@ -425,14 +433,14 @@ fn a_head_follows_an_accepted_stop_or_resume_at_once() {
     assert_eq!(request.operator().name, "ana");
     let first = numbers(&applied)[0];
     assert_eq!(reported, &[(Shard::new(0), HeadNumber::new(first))]);
-    let modes: Vec<Mode> = heads(&applied)[0].targets.iter().map(|line| line.mode).collect();
+    let modes: Vec<Mode> = derived_heads(&applied)[0].targets.iter().map(|line| line.mode).collect();
     assert_eq!(modes, [Mode::Act, Mode::Hold]);
     assert_ne!(replicas.state.root(), before);
     // A repeated stop or a partial resume may leave the modes unchanged, but still produces a head.
     assert_eq!(numbers(&replicas.submit_accepted(BEA, 1, stop(&["pool"]))), [first + 1]);
     assert_eq!(numbers(&replicas.submit_accepted(BEA, 2, resume(&["pool"]))), [first + 2]);
     assert_eq!(
-        numbers(&replicas.submit_accepted(ANA, 2, bind("pool", &numbered_agent_key(1)))),
+        numbers(&replicas.submit_accepted(ANA, 2, bind_agent_key("pool", &numbered_agent_key(1)))),
         [first + 3],
         "the roster changes"
     );
@@ -441,12 +449,12 @@ fn a_head_follows_an_accepted_stop_or_resume_at_once() {
 
 /// Checks rule FOLD-O9.
 #[test]
-fn without_agreed_time_the_first_head_shows_the_stop() {
+fn a_target_stopped_before_replicas_agree_on_a_time_is_shown_as_stopped_in_the_first_head() {
     let mut replicas = FoldHarness::new(4);
     let applied = replicas.submit_accepted(ANA, 1, stop(&["pool"]));
-    assert_eq!(heads(&applied).len(), 0);
-    let ticked = replicas.tick_all_replicas(START_SECS);
-    let first = ticked.iter().flat_map(heads).next().expect("agreed time gives the first head");
+    assert_eq!(derived_heads(&applied).len(), 0);
+    let ticked = replicas.submit_all_clocks(START_SECS);
+    let first = ticked.iter().flat_map(derived_heads).next().expect("agreed time gives the first head");
     assert_eq!(first.targets[1].mode, Mode::Hold);
 }
 
@@ -456,7 +464,7 @@ fn only_receipts_from_bound_keys_are_accepted() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
     replicas.log_plan(&plan);
-    let (first, second) = (agent(), numbered_agent_key(1));
+    let (first, second) = (agent_secret_key(), numbered_agent_key(1));
     let answer = |replicas: &mut FoldHarness, key: &SecretKey, counter| {
         // Two agents never send identical receipts.
         let is_first = key.public() == first.public();
@@ -466,15 +474,15 @@ fn only_receipts_from_bound_keys_are_accepted() {
     };
     let unbound = |key: &SecretKey| Some(ReceiptRefusal::UnboundKey(key.public().id()));
     assert_eq!(answer(&mut replicas, &second, 1), unbound(&second));
-    replicas.submit_accepted(ANA, 1, bind("pool", &second));
+    replicas.submit_accepted(ANA, 1, bind_agent_key("pool", &second));
     assert_eq!(answer(&mut replicas, &second, 1), None);
     assert_eq!(answer(&mut replicas, &first, 1), None, "each key has a separate counter");
     assert_eq!(answer(&mut replicas, &second, 1), Some(ReceiptRefusal::Replayed));
-    replicas.submit_accepted(ANA, 2, unbind("pool", &first));
+    replicas.submit_accepted(ANA, 2, unbind_agent_key("pool", &first));
     assert_eq!(answer(&mut replicas, &first, 2), unbound(&first));
     assert_eq!(answer(&mut replicas, &second, 2), None);
     // Binding a key again does not allow its old receipts to be replayed.
-    replicas.submit_accepted(ANA, 3, bind("pool", &first));
+    replicas.submit_accepted(ANA, 3, bind_agent_key("pool", &first));
     assert_eq!(answer(&mut replicas, &first, 1), Some(ReceiptRefusal::Replayed));
     assert_eq!(answer(&mut replicas, &first, 2), None);
     let both = receipt_signed_by(&receipt(&plan, 9), &[&first, &second]);
@@ -485,7 +493,7 @@ fn only_receipts_from_bound_keys_are_accepted() {
 /// Checks rule FOLD-O19.
 #[test]
 fn one_request_changes_the_agents_of_all_its_targets_or_of_none() {
-    let (old, new) = (agent(), numbered_agent_key(1));
+    let (old, new) = (agent_secret_key(), numbered_agent_key(1));
     let change = |bind: Option<&SecretKey>, unbind: Option<&SecretKey>| OperatorAction::ChangeAgents {
         targets: ["dag", "pool"].map(target_id).into(),
         bind: bind.map(raw_public_key),
@@ -504,7 +512,7 @@ fn one_request_changes_the_agents_of_all_its_targets_or_of_none() {
     let mut genesis = genesis();
     genesis.targets[0].owner = "owner-0".to_owned();
     let mut replicas = FoldHarness::with_genesis(4, genesis.clone());
-    replicas.submit_accepted(ANA, 1, bind("dag", &new));
+    replicas.submit_accepted(ANA, 1, bind_agent_key("dag", &new));
     assert_eq!(
         operator_refusal(&replicas.submit_request(ANA, 2, change(None, Some(&old)))),
         Some(OperatorRefusal::LastKey)
@@ -538,7 +546,7 @@ fn receipt_signed_by(receipt: &Receipt, keys: &[&SecretKey]) -> Vec<u8> {
 
 /// Checks rules FOLD-O10 and FOLD-O11.
 #[test]
-fn a_binding_needs_the_owners_operator_and_a_valid_key() {
+fn binding_an_agent_key_needs_a_valid_key_and_an_operator_of_the_targets_owner() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     let keyid = |key: &SecretKey| key.public().id();
     let (spare, other) = (numbered_agent_key(1), numbered_agent_key(2));
@@ -549,19 +557,23 @@ fn a_binding_needs_the_owners_operator_and_a_valid_key() {
     };
     let weak = OperatorAction::BindAgent { target: target_id("pool"), ed25519: Digest::ZERO, replaces: None };
     let replica = replicas.keys[2].clone();
-    type Expected = fn(&OperatorRefusal) -> bool;
-    let cases: [(usize, OperatorAction, Expected); 11] = [
-        (BEA, bind("pool", &spare), |why| matches!(why, OperatorRefusal::NotPermitted { .. })),
-        (BEA, unbind("pool", &agent()), |why| matches!(why, OperatorRefusal::NotPermitted { .. })),
-        (ANA, bind("none", &spare), |why| matches!(why, OperatorRefusal::UnknownTarget(_))),
+    type RefusalMatcher = fn(&OperatorRefusal) -> bool;
+    let cases: [(usize, OperatorAction, RefusalMatcher); 11] = [
+        (BEA, bind_agent_key("pool", &spare), |why| matches!(why, OperatorRefusal::NotPermitted { .. })),
+        (BEA, unbind_agent_key("pool", &agent_secret_key()), |why| {
+            matches!(why, OperatorRefusal::NotPermitted { .. })
+        }),
+        (ANA, bind_agent_key("none", &spare), |why| matches!(why, OperatorRefusal::UnknownTarget(_))),
         (ANA, weak, |why| matches!(why, OperatorRefusal::BadKey(_))),
-        (ANA, bind("pool", &replica), |why| *why == OperatorRefusal::KeyTaken),
-        (ANA, bind("pool", &operator_keys()[BOB]), |why| *why == OperatorRefusal::KeyTaken),
-        (ANA, bind("pool", &owner_keys()[3]), |why| *why == OperatorRefusal::KeyTaken),
-        (ANA, bind("pool", &agent()), |why| matches!(why, OperatorRefusal::AlreadyBound(_))),
+        (ANA, bind_agent_key("pool", &replica), |why| *why == OperatorRefusal::KeyTaken),
+        (ANA, bind_agent_key("pool", &operator_keys()[BOB]), |why| *why == OperatorRefusal::KeyTaken),
+        (ANA, bind_agent_key("pool", &owner_keys()[3]), |why| *why == OperatorRefusal::KeyTaken),
+        (ANA, bind_agent_key("pool", &agent_secret_key()), |why| {
+            matches!(why, OperatorRefusal::AlreadyBound(_))
+        }),
         (ANA, replace(&spare, &other), |why| matches!(why, OperatorRefusal::NotBound(_))),
-        (ANA, unbind("pool", &other), |why| matches!(why, OperatorRefusal::NotBound(_))),
-        (ANA, unbind("pool", &agent()), |why| *why == OperatorRefusal::LastKey),
+        (ANA, unbind_agent_key("pool", &other), |why| matches!(why, OperatorRefusal::NotBound(_))),
+        (ANA, unbind_agent_key("pool", &agent_secret_key()), |why| *why == OperatorRefusal::LastKey),
     ];
     let before = replicas.state.operations().target(1).cloned();
     for (counter, (operator, request, expected)) in (1..).zip(cases) {
@@ -569,7 +581,7 @@ fn a_binding_needs_the_owners_operator_and_a_valid_key() {
         assert!(why.as_ref().is_some_and(expected), "{request}: {why:?}");
         assert_eq!(replicas.state.operations().target(1).cloned(), before, "{request}");
     }
-    replicas.submit_accepted(ANA, 100, replace(&spare, &agent()));
+    replicas.submit_accepted(ANA, 100, replace(&spare, &agent_secret_key()));
     let pool = replicas.state.operations().target(1).expect("the pool exists");
     assert_eq!(pool.agents().map(PublicKey::id).collect::<Vec<_>>(), [keyid(&spare)]);
 }
@@ -579,9 +591,10 @@ fn a_binding_needs_the_owners_operator_and_a_valid_key() {
 fn a_targets_current_and_lifetime_key_bindings_are_limited() {
     let mut replicas = FoldHarness::with_agreed_time(1);
     for number in 1..8 {
-        replicas.submit_accepted(ANA, number, bind("pool", &numbered_agent_key(number)));
+        replicas.submit_accepted(ANA, number, bind_agent_key("pool", &numbered_agent_key(number)));
     }
-    let full = operator_refusal(&replicas.submit_request(ANA, 8, bind("pool", &numbered_agent_key(8))));
+    let full =
+        operator_refusal(&replicas.submit_request(ANA, 8, bind_agent_key("pool", &numbered_agent_key(8))));
     assert!(matches!(full, Some(OperatorRefusal::TooManyKeys { most: 8, .. })), "{full:?}");
     for number in 8..256 {
         let replaces = Some(numbered_agent_key(number - 1).public().id());
@@ -623,11 +636,11 @@ fn validating_a_request_gives_the_same_result_as_applying_it() {
                 seen: acknowledged_stops(&[(BEA, 1)]),
             },
         ),
-        (BEA, 5, bind("pool", &numbered_agent_key(1))),
-        (ANA, 4, bind("pool", &numbered_agent_key(1))),
-        (ANA, 5, bind("pool", &numbered_agent_key(1))),
-        (ANA, 6, unbind("pool", &numbered_agent_key(1))),
-        (ANA, 7, unbind("pool", &agent())),
+        (BEA, 5, bind_agent_key("pool", &numbered_agent_key(1))),
+        (ANA, 4, bind_agent_key("pool", &numbered_agent_key(1))),
+        (ANA, 5, bind_agent_key("pool", &numbered_agent_key(1))),
+        (ANA, 6, unbind_agent_key("pool", &numbered_agent_key(1))),
+        (ANA, 7, unbind_agent_key("pool", &agent_secret_key())),
     ];
     for (operator, counter, request) in requests {
         let envelope =

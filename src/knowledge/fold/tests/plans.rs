@@ -12,7 +12,7 @@ fn a_certified_plan_is_logged_and_a_head_follows_at_once() {
     assert!(
         matches!(&applied.changes[0], FoldChange::PlanLogged(logged) if logged.digest() == digest(&plan))
     );
-    let [head] = heads(&applied)[..] else { panic!("one head follows") };
+    let [head] = derived_heads(&applied)[..] else { panic!("one head follows") };
     assert_eq!((head.log_size, head.time), (1, at(1012)));
     assert_eq!(
         head.log_root,
@@ -34,13 +34,13 @@ fn a_certified_plan_is_logged_and_a_head_follows_at_once() {
 
 /// Checks rule FOLD-P4.
 #[test]
-fn only_the_stored_certificate_depends_on_the_signers() {
+fn which_replicas_signed_a_plan_affects_only_its_stored_certificate() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
     let mut other = replicas.clone();
     let applied = replicas.apply(ControlCommand::Certified { envelope: replicas.certify(&plan, 3) });
     let others = other.apply(ControlCommand::Certified { envelope: other.certify(&plan, 4) });
-    assert_eq!(heads(&applied), heads(&others));
+    assert_eq!(derived_heads(&applied), derived_heads(&others));
     let signers = |replicas: &FoldHarness| {
         let newest: Vec<usize> = replicas.state.newest_plans().map(|newest| newest.signers().len()).collect();
         newest
@@ -107,8 +107,8 @@ fn plans_are_remembered_for_an_hour() {
 fn each_time_slot_and_each_plan_produces_a_head_with_a_higher_number() {
     let mut replicas = FoldHarness::new(1);
     let mut numbers = |seconds| {
-        let applied = replicas.tick(0, seconds);
-        heads(&applied).iter().map(|head| (head.number, head.time)).collect::<Vec<_>>()
+        let applied = replicas.submit_clock(0, seconds);
+        derived_heads(&applied).iter().map(|head| (head.number, head.time)).collect::<Vec<_>>()
     };
     let head = |number, seconds| vec![(HeadNumber::new(number), at(seconds))];
     assert_eq!(numbers(1003), head(1, 1003), "the first agreed time enters a slot");
@@ -117,7 +117,7 @@ fn each_time_slot_and_each_plan_produces_a_head_with_a_higher_number() {
     assert_eq!(numbers(1055), head(3, 1055), "one head however many slots have passed");
     let plan = plan(&replicas.state, 1, Digest::ZERO, 1055);
     let logged = replicas.log_plan(&plan);
-    assert_eq!(heads(&logged)[0].number, HeadNumber::new(4));
+    assert_eq!(derived_heads(&logged)[0].number, HeadNumber::new(4));
 }
 
 /// Checks rule FOLD-H1.
@@ -129,11 +129,11 @@ fn shards_hold_256_targets_in_order() {
     genesis.policies.clear();
     genesis.targets = (0..600).map(named).collect();
     let mut replicas = FoldHarness::with_genesis(1, genesis);
-    let applied = replicas.tick(0, START_SECS);
+    let applied = replicas.submit_clock(0, START_SECS);
     let sizes: Vec<_> =
-        heads(&applied).iter().map(|head| (head.shard.number(), head.targets.len())).collect();
+        derived_heads(&applied).iter().map(|head| (head.shard.number(), head.targets.len())).collect();
     assert_eq!(sizes, [(0, 256), (1, 256), (2, 88)]);
-    assert_eq!(heads(&applied)[1].targets[0].target, target_id("t0256"));
+    assert_eq!(derived_heads(&applied)[1].targets[0].target, target_id("t0256"));
 }
 
 // A: receipts
@@ -157,7 +157,7 @@ fn a_receipt_updates_only_its_targets_state() {
 fn a_late_receipt_for_an_older_plan_changes_no_newer_state() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     let second_agent = operators::numbered_agent_key(2);
-    replicas.submit_request(0, 1, operators::bind("pool", &second_agent));
+    replicas.submit_request(0, 1, operators::bind_agent_key("pool", &second_agent));
     let first = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
     let slots = |slots| DesiredState::Slots { slots };
     let second = Plan { prev: digest(&first), seq: CycleNumber::new(2), desired: slots(16), ..first.clone() };
@@ -170,7 +170,7 @@ fn a_late_receipt_for_an_older_plan_changes_no_newer_state() {
     // The rows are the newer plan's receipt, the older plan's receipt from an agent that was down, and
     // another receipt for the newer plan.
     let rows = [
-        (receipt(&second, 1), agent(), slots(16)),
+        (receipt(&second, 1), agent_secret_key(), slots(16)),
         (receipt(&first, 1), second_agent.clone(), slots(16)),
         (Receipt { after: slots(8), ..receipt(&second, 2) }, second_agent, slots(8)),
     ];
@@ -276,10 +276,10 @@ fn receipts_in_any_order_are_each_logged_once_and_the_newest_sets_the_state() {
 
 /// Checks rule FOLD-A3.
 #[test]
-fn a_receipt_that_two_keys_signed_is_logged_once_whichever_comes_last() {
+fn a_receipt_submitted_under_two_agent_keys_is_logged_once_in_either_order() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     let key = operators::numbered_agent_key(2);
-    replicas.submit_request(0, 1, operators::bind("pool", &key));
+    replicas.submit_request(0, 1, operators::bind_agent_key("pool", &key));
     let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
     replicas.log_plan(&plan);
     let slots = |slots| DesiredState::Slots { slots };
@@ -287,7 +287,12 @@ fn a_receipt_that_two_keys_signed_is_logged_once_whichever_comes_last() {
         receipt(&plan, 1),
         Receipt { after: slots(3), outcome: ReceiptOutcome::Reverted {}, ..receipt(&plan, 2) },
     );
-    let ordered = [(&applied, &key), (&reverted, &key), (&applied, &agent()), (&reverted, &agent())];
+    let ordered = [
+        (&applied, &key),
+        (&reverted, &key),
+        (&applied, &agent_secret_key()),
+        (&reverted, &agent_secret_key()),
+    ];
     let logged: Vec<bool> = ordered
         .into_iter()
         .map(|(receipt, key)| {
@@ -300,7 +305,7 @@ fn a_receipt_that_two_keys_signed_is_logged_once_whichever_comes_last() {
     let closed = replicas.close_window_with_all_reports(100, &summary(&[]));
     assert_eq!(replicas.state.snapshot(&closed).targets[&target_id("pool")].state, slots(3));
     // The older key's next receipt is still accepted.
-    let envelope = signed_receipt(&receipt(&plan, 3), &agent());
+    let envelope = signed_receipt(&receipt(&plan, 3), &agent_secret_key());
     let changes = replicas.apply(ControlCommand::Receipt { envelope }).changes;
     assert!(matches!(changes[..], [FoldChange::ReceiptLogged { .. }]), "{changes:?}");
 }

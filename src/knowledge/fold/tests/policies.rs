@@ -2,7 +2,7 @@
 //! to FOLD-O16 and FOLD-F1 to FOLD-F4).
 
 use super::{
-    operators::{bind, numbered_agent_key, operator_refusal, stop},
+    operators::{bind_agent_key, numbered_agent_key, operator_refusal, stop},
     *,
 };
 use crate::{
@@ -26,7 +26,7 @@ const BEA: usize = 1;
 const BOB: usize = 2;
 
 /// Returns a request that replaces the current policies with `wanted`.
-pub(super) fn change(state: &ReplicatedState, wanted: &[Policy]) -> OperatorAction {
+pub(super) fn policy_change_request(state: &ReplicatedState, wanted: &[Policy]) -> OperatorAction {
     let in_force = &state.genesis().policies;
     OperatorAction::ChangePolicies {
         in_force: policies_digest(in_force),
@@ -70,13 +70,13 @@ impl FoldHarness {
         self.apply(ControlCommand::OperatorRequest { envelope })
     }
 
-    fn signers(&self) -> Vec<KeyId> {
+    fn pending_signer_keys(&self) -> Vec<KeyId> {
         self.state.operations().policies().pending_signatures().map(|(key, _)| key).collect()
     }
 
     /// Changes the policies to `wanted`, with requests from operators of both owners.
     pub(super) fn change_policies(&mut self, counter: u64, wanted: &[Policy]) -> AppliedChanges {
-        let request = change(&self.state, wanted);
+        let request = policy_change_request(&self.state, wanted);
         assert_eq!(operator_refusal(&self.submit_request(ANA, counter, request.clone())), None);
         let applied = self.submit_request(BEA, counter, request);
         assert_eq!(operator_refusal(&applied), None);
@@ -85,13 +85,13 @@ impl FoldHarness {
 }
 
 #[test]
-fn rules_2_refuse_the_inactivity_condition_without_consuming_a_counter() {
+fn rules_version_2_refuses_an_inactivity_policy_without_consuming_the_request_counter() {
     let mut wanted = genesis().policies;
     wanted[1].condition = Condition::Inactivity { after_milli_intervals: 3_000 };
     wanted[1].indicator.statistic = Statistic::Increase;
     let mut replicas = FoldHarness::with_genesis(4, Genesis { rules: Rules::Two, ..genesis() });
     let before = replicas.state.operations().clone();
-    let request = change(&replicas.state, &wanted);
+    let request = policy_change_request(&replicas.state, &wanted);
     assert!(matches!(
         operator_refusal(&replicas.submit_request(ANA, 1, request)),
         Some(OperatorRefusal::NotVerified(_))
@@ -117,8 +117,8 @@ fn a_change_must_be_based_on_the_current_policies_and_produce_a_valid_genesis() 
     unapproved[2].action.as_mut().expect("the policy has an action").controls.approvals =
         Approvals { needed: 3, within: Millis::from_secs(60), of_owner: OwnersApproval::Optional };
     let two_of_one = PolicyList::from_difference(&other_policies(), &other_policies());
-    type Expected = fn(&OperatorRefusal) -> bool;
-    let cases: [(&str, OperatorAction, Expected); 7] = [
+    type RefusalMatcher = fn(&OperatorRefusal) -> bool;
+    let cases: [(&str, OperatorAction, RefusalMatcher); 7] = [
         (
             "based on other policies",
             OperatorAction::ChangePolicies {
@@ -143,30 +143,36 @@ fn a_change_must_be_based_on_the_current_policies_and_produce_a_valid_genesis() 
         ),
         (
             "with one name twice",
-            change(&replicas.state, &twice),
+            policy_change_request(&replicas.state, &twice),
             |why| matches!(why, OperatorRefusal::BadPolicies(why) if why.contains("must be unique")),
         ),
         (
             "with an unknown target",
-            change(&replicas.state, &elsewhere),
+            policy_change_request(&replicas.state, &elsewhere),
             |why| matches!(why, OperatorRefusal::BadPolicies(why) if why.contains("nowhere")),
         ),
         (
             "with more approvals than there are owners",
-            change(&replicas.state, &unapproved),
+            policy_change_request(&replicas.state, &unapproved),
             |why| matches!(why, OperatorRefusal::BadPolicies(why) if why.contains("approv")),
         ),
-        ("with a name that is too long", change(&replicas.state, &unnamed), |why| {
+        ("with a name that is too long", policy_change_request(&replicas.state, &unnamed), |why| {
             matches!(why, OperatorRefusal::BadPolicies(_))
         }),
-        ("identical to the current policies", change(&replicas.state, &genesis().policies), |why| {
-            *why == OperatorRefusal::NothingChanges
-        }),
+        (
+            "identical to the current policies",
+            policy_change_request(&replicas.state, &genesis().policies),
+            |why| *why == OperatorRefusal::NothingChanges,
+        ),
     ];
     for ((what, request, expected), counter) in cases.into_iter().zip(1..) {
         let why = operator_refusal(&replicas.submit_request(ANA, counter, request)).expect(what);
         assert!(expected(&why), "{what}: {why}");
-        assert_eq!((replicas.signers().len(), replicas.policies()), (0, &genesis().policies[..]), "{what}");
+        assert_eq!(
+            (replicas.pending_signer_keys().len(), replicas.policies()),
+            (0, &genesis().policies[..]),
+            "{what}"
+        );
     }
 }
 
@@ -176,7 +182,7 @@ fn policies_take_effect_once_operators_of_enough_owners_sign_the_same_ones() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     let (wanted, before) = (other_policies(), genesis().policies);
     let swapped: Vec<Policy> = wanted.iter().rev().cloned().collect();
-    let request = |replicas: &FoldHarness| change(&replicas.state, &wanted);
+    let request = |replicas: &FoldHarness| policy_change_request(&replicas.state, &wanted);
     // The change takes effect only when operators of two owners request the same list.
     let asked = request(&replicas);
     assert!(policy_change(&replicas.submit_request(BEA, 1, asked.clone())).is_none());
@@ -184,14 +190,14 @@ fn policies_take_effect_once_operators_of_enough_owners_sign_the_same_ones() {
         policy_change(&replicas.submit_request(BOB, 1, asked.clone())).is_none(),
         "both act for one owner"
     );
-    let other_order = change(&replicas.state, &swapped);
+    let other_order = policy_change_request(&replicas.state, &swapped);
     assert!(policy_change(&replicas.submit_request(ANA, 1, other_order)).is_none(), "the order counts");
-    assert_eq!((replicas.signers().len(), replicas.policies()), (3, &before[..]));
+    assert_eq!((replicas.pending_signer_keys().len(), replicas.policies()), (3, &before[..]));
     let applied = replicas.submit_request(ANA, 2, asked);
     let reported = policy_change(&applied).expect("operators of two owners have signed");
     assert_eq!((&reported.before, &reported.after), (&before, &wanted));
     assert_eq!(reported.signed_by.keys().collect::<Vec<_>>(), ["ana", "bea", "bob"]);
-    assert_eq!((replicas.signers().len(), replicas.policies()), (0, &wanted[..]));
+    assert_eq!((replicas.pending_signer_keys().len(), replicas.policies()), (0, &wanted[..]));
     let adopted = replicas.state.operations().policies().adoption().expect("the policies were changed");
     assert_eq!((adopted.at, adopted.requests.len()), (replicas.state.now(), 3));
     assert_eq!(
@@ -217,7 +223,7 @@ fn a_signature_stops_counting_when_it_expires_is_withdrawn_or_is_replaced() {
     type StepBetweenSignatures = fn(&mut FoldHarness, OperatorAction);
     let cases: [(&str, StepBetweenSignatures, bool); 5] = [
         ("nothing between", |_, _| {}, true),
-        ("the signature expires", |replicas, _| drop(replicas.tick_all_replicas(START_SECS + 61)), false),
+        ("the signature expires", |replicas, _| drop(replicas.submit_all_clocks(START_SECS + 61)), false),
         (
             "the signature is withdrawn",
             |replicas, _| drop(replicas.submit_request(ANA, 2, OperatorAction::WithdrawPolicies {})),
@@ -240,7 +246,8 @@ fn a_signature_stops_counting_when_it_expires_is_withdrawn_or_is_replaced() {
     ];
     for (what, between, counts) in cases {
         let mut replicas = FoldHarness::with_agreed_time(4);
-        let (request, other) = (change(&replicas.state, &wanted), change(&replicas.state, fewer));
+        let (request, other) =
+            (policy_change_request(&replicas.state, &wanted), policy_change_request(&replicas.state, fewer));
         replicas.submit_with_expiry(ANA, 1, START_SECS + 60, request.clone());
         between(&mut replicas, other);
         assert_eq!(policy_change(&replicas.submit_request(BEA, 1, request)).is_some(), counts, "{what}");
@@ -251,10 +258,10 @@ fn a_signature_stops_counting_when_it_expires_is_withdrawn_or_is_replaced() {
 #[test]
 fn a_pending_signature_is_dropped_when_the_policies_change() {
     let mut replicas = FoldHarness::with_agreed_time(4);
-    let late = change(&replicas.state, &genesis().policies[..1]);
+    let late = policy_change_request(&replicas.state, &genesis().policies[..1]);
     replicas.submit_request(BOB, 1, late.clone());
     replicas.change_policies(1, &other_policies());
-    assert_eq!(replicas.signers(), []);
+    assert_eq!(replicas.pending_signer_keys(), []);
     let why = operator_refusal(&replicas.submit_request(ANA, 2, late))
         .expect("the request is based on the old policies");
     assert!(matches!(why, OperatorRefusal::OtherPolicies { .. }), "{why}");
@@ -334,7 +341,7 @@ fn plans_of_a_removed_policy_are_refused_or_become_inconclusive() {
 fn stops_and_key_bindings_survive_a_policy_change() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     replicas.submit_request(BEA, 1, stop(&["pool"]));
-    replicas.submit_request(ANA, 1, bind("pool", &numbered_agent_key(1)));
+    replicas.submit_request(ANA, 1, bind_agent_key("pool", &numbered_agent_key(1)));
     replicas.change_policies(2, &other_policies());
     let permit = replicas.state.operations().target(1).expect("the pool");
     assert!(permit.is_stopped() && permit.agents().count() == 2);

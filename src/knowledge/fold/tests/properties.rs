@@ -1,7 +1,7 @@
 //! Properties of the fold over generated logs.
 
 use super::{
-    operators::{bind, numbered_agent_key, resume, revoke, stop, unbind},
+    operators::{bind_agent_key, numbered_agent_key, resume, stop, stop_and_revoke_plan, unbind_agent_key},
     *,
 };
 use crate::fold::TargetControls;
@@ -20,7 +20,7 @@ impl GeneratedReport {
         let seen = self.queue.map_or_else(WindowSummary::default, |value| summary(&[("queue", value)]));
         let seconds = (self.window + 1) * 10 + 2;
         let missed = if self.partial { MissedSamples::Anything } else { MissedSamples::Nothing };
-        let header = ReportHeader { missed, ..header(self.replica, self.window, seconds, &seen) };
+        let header = ReportHeader { missed, ..report_header(self.replica, self.window, seconds, &seen) };
         replicas.signed_report(header, &seen)
     }
 }
@@ -114,10 +114,10 @@ proptest! {
             let next = plan(&first.state, first.state.cycle().number(), newest, 1000);
             let applied: Vec<AppliedChanges> = [&mut first, &mut second].into_iter().map(|replicas| match what {
                 0 => replicas.submit_request(operator, counter, stop(&["pool"])),
-                1 => replicas.submit_request(operator, counter, revoke(&["dag", "pool"])),
+                1 => replicas.submit_request(operator, counter, stop_and_revoke_plan(&["dag", "pool"])),
                 2 => replicas.submit_request(operator, counter, resume(&["pool"])),
-                3 => replicas.submit_request(operator, counter, bind("pool", &numbered_agent_key(counter))),
-                4 => replicas.submit_request(operator, counter, unbind("pool", &numbered_agent_key(counter))),
+                3 => replicas.submit_request(operator, counter, bind_agent_key("pool", &numbered_agent_key(counter))),
+                4 => replicas.submit_request(operator, counter, unbind_agent_key("pool", &numbered_agent_key(counter))),
                 5 => replicas.log_plan(&next),
                 6 => {
                     let envelope = signed_receipt(&receipt(&next, counter), &numbered_agent_key(counter));
@@ -135,7 +135,7 @@ proptest! {
                 prop_assert!(!stopped && next.seq > lifted);
                 newest = digest(&next);
             }
-            for head in heads(&applied[0]) {
+            for head in derived_heads(&applied[0]) {
                 let pool = first.state.operations().target(1).expect("the pool is in the genesis");
                 prop_assert_eq!(head.targets[1].mode, pool.mode());
                 prop_assert!(!pool.is_stopped() || pool.mode() != Mode::Act);
@@ -164,7 +164,7 @@ proptest! {
         let seen = summary(&[("queue", 3)]);
         let command = match which {
             0 => replicas.report_command(0, 100, 1012, &seen),
-            1 => replicas.tick_command(0, at(1060)),
+            1 => replicas.clock_command(0, at(1060)),
             _ => ControlCommand::Certified { envelope: replicas.certify(&plan, 1) },
         };
         let mut encoded = command.encode();

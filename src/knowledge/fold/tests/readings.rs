@@ -33,7 +33,7 @@ fn format_reading(offset: usize, reading: &IndicatorReading) -> String {
 
 /// Checks rules FOLD-R2 and FOLD-R3.
 #[test]
-fn values_are_carried_forward_for_one_and_a_half_learned_intervals() {
+fn values_are_carried_forward_for_one_and_a_half_export_intervals() {
     let every = |windows: usize, count: usize| {
         (0..count * windows).map(|offset| (offset % windows == 0).then_some(1)).collect::<Vec<_>>()
     };
@@ -79,7 +79,7 @@ fn values_are_carried_forward_for_one_and_a_half_learned_intervals() {
 
 /// Checks rule FOLD-R3.
 #[test]
-fn only_the_newest_eight_intervals_count() {
+fn the_export_interval_is_learned_from_only_the_newest_eight_sample_gaps() {
     let slow: Vec<Option<i64>> = (0..48).map(|offset| (offset % 6 == 0).then_some(1)).collect();
     let fast = vec![Some(1); 8];
     let readings = heartbeat_readings(&[slow, fast, vec![None; 2]].concat());
@@ -89,15 +89,15 @@ fn only_the_newest_eight_intervals_count() {
 
 /// Checks rule FOLD-R4.
 #[test]
-fn unconfirmed_windows_and_gaps_do_not_affect_the_learned_interval() {
+fn windows_without_a_quorum_of_reports_do_not_affect_the_learned_export_interval() {
     let beat = summary(&[("heartbeat", 1)]);
     // n = 5, so the quorum is 4. Three reports are enough for a value, although the window is unconfirmed.
     let mut replicas = FoldHarness::with_agreed_time(5);
     replicas.close_window_with_all_reports(100, &beat);
     for replica in 0..3 {
-        replicas.report(replica, 101, 1022, &beat);
+        replicas.submit_report(replica, 101, 1022, &beat);
     }
-    let unconfirmed = replicas.tick_all_replicas(1050);
+    let unconfirmed = replicas.submit_all_clocks(1050);
     let window = unconfirmed.iter().find_map(AppliedChanges::newest_closed).expect("the deadline closes it");
     assert_eq!(window.finality, Finality::Unconfirmed);
     assert!(
@@ -123,7 +123,7 @@ fn unconfirmed_windows_and_gaps_do_not_affect_the_learned_interval() {
 
 /// Checks rule FOLD-R5.
 #[test]
-fn windows_without_reports_do_not_count_as_silence() {
+fn windows_without_reports_do_not_count_as_time_without_samples() {
     let (beat, none) = (summary(&[("heartbeat", 1)]), summary(&[]));
     let since = |replicas: &mut FoldHarness, window| {
         let IndicatorReading::NoSamples { since, learned_interval_ms: 60_000 } =
@@ -154,9 +154,9 @@ fn windows_without_reports_do_not_count_as_silence() {
 #[test]
 fn too_few_reports_give_unknown_readings() {
     let mut replicas = FoldHarness::with_agreed_time(4);
-    replicas.report(0, 100, 1012, &summary(&[("queue", 1)]));
-    replicas.report(1, 100, 1012, &summary(&[("queue", 1)]));
-    let applied = replicas.tick_all_replicas(1050);
+    replicas.submit_report(0, 100, 1012, &summary(&[("queue", 1)]));
+    replicas.submit_report(1, 100, 1012, &summary(&[("queue", 1)]));
+    let applied = replicas.submit_all_clocks(1050);
     let window = applied.iter().find_map(AppliedChanges::newest_closed).expect("the deadline closes it");
     assert_eq!(window.readings, [IndicatorReading::Unknown, IndicatorReading::Unknown]);
     assert!(window.series.is_empty());

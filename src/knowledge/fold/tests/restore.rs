@@ -6,8 +6,8 @@ mod outline;
 mod transcript;
 
 use super::{
-    operators::{bind, numbered_agent_key, resume, revoke, stop, unbind},
-    policies::change,
+    operators::{bind_agent_key, numbered_agent_key, resume, stop, stop_and_revoke_plan, unbind_agent_key},
+    policies::policy_change_request,
     *,
 };
 use crate::{fold::RestoreError, operator_request::OperatorAction};
@@ -45,7 +45,7 @@ enum HistoryStep {
     },
 }
 
-fn steps(most: usize) -> impl Strategy<Value = Vec<HistoryStep>> {
+fn arbitrary_history_steps(most: usize) -> impl Strategy<Value = Vec<HistoryStep>> {
     let report = (0..4_usize, 0..4_u64, proptest::option::weighted(0.8, 0..200_i64), any::<bool>())
         .prop_map(|(replica, ahead, queue, partial)| HistoryStep::Report { replica, ahead, queue, partial });
     let step = prop_oneof![
@@ -63,7 +63,7 @@ fn steps(most: usize) -> impl Strategy<Value = Vec<HistoryStep>> {
 
 impl FoldHarness {
     /// Applies one step. The resulting command depends only on the step and the current state.
-    fn step(&mut self, step: &HistoryStep) -> AppliedChanges {
+    fn apply_step(&mut self, step: &HistoryStep) -> AppliedChanges {
         let now = self.state.now().map_or(START_SECS, |now| now.as_millis() / 1000);
         match step {
             HistoryStep::Report { replica, ahead, queue, partial } => {
@@ -76,11 +76,11 @@ impl FoldHarness {
                     } else {
                         MissedSamples::Nothing
                     },
-                    ..header(*replica, window, (window + 1) * 10 + 2, &seen)
+                    ..report_header(*replica, window, (window + 1) * 10 + 2, &seen)
                 };
                 self.apply(self.signed_report(header, &seen))
             }
-            HistoryStep::Tick { replica, seconds } => self.tick(*replica, now + seconds),
+            HistoryStep::Tick { replica, seconds } => self.submit_clock(*replica, now + seconds),
             HistoryStep::Plan { ago } => {
                 let newest = self.first_targets_newest_plan();
                 let seq = self.state.cycle().number().saturating_sub(*ago);
@@ -94,13 +94,13 @@ impl FoldHarness {
             HistoryStep::Operator { what, operator, counter } => {
                 let request = match what {
                     0 => stop(&["pool"]),
-                    1 => revoke(&["dag", "pool"]),
+                    1 => stop_and_revoke_plan(&["dag", "pool"]),
                     2 => resume(&["pool"]),
-                    3 => bind("pool", &numbered_agent_key(*counter)),
-                    4 => unbind("pool", &numbered_agent_key(*counter)),
+                    3 => bind_agent_key("pool", &numbered_agent_key(*counter)),
+                    4 => unbind_agent_key("pool", &numbered_agent_key(*counter)),
                     5 => OperatorAction::WithdrawPolicies {},
                     // There are only two policy lists, so that two operators often request the same one.
-                    _ => change(&self.state, &genesis().policies[..=usize::from(*what == 6)]),
+                    _ => policy_change_request(&self.state, &genesis().policies[..=usize::from(*what == 6)]),
                 };
                 self.submit_request(*operator, *counter, request)
             }
@@ -138,12 +138,12 @@ fn restore(mut bytes: &[u8]) -> Result<ReplicatedState, RestoreError> {
 
 /// Returns a harness whose state has data in every part.
 fn populated_harness() -> FoldHarness {
-    populated_with_rules(Rules::NEWEST)
+    populated_harness_with_rules(Rules::NEWEST)
 }
 
-fn populated_with_rules(rules: Rules) -> FoldHarness {
+fn populated_harness_with_rules(rules: Rules) -> FoldHarness {
     let mut replicas = FoldHarness::with_genesis(4, Genesis { rules, ..genesis() });
-    replicas.tick_all_replicas(START_SECS);
+    replicas.submit_all_clocks(START_SECS);
     for window in 100..104 {
         replicas.close_window_with_all_reports(window, &summary(&[("queue", 200), ("heartbeat", 1)]));
     }
@@ -152,11 +152,11 @@ fn populated_with_rules(rules: Rules) -> FoldHarness {
     replicas.submit_receipt(&receipt(&logged, 3));
     replicas.submit_request(0, 5, stop(&["dag"]));
     replicas.change_policies(6, &genesis().policies[..1]);
-    replicas.submit_request(2, 6, change(&replicas.state, &[]));
+    replicas.submit_request(2, 6, policy_change_request(&replicas.state, &[]));
     replicas.apply(ControlCommand::Evidence(replicas.double_vote(3, 5)));
     replicas.apply(ControlCommand::Evidence(replicas.double_endorsement(1, 0, 4, "pool")));
-    replicas.report(0, 104, 1052, &summary(&[("queue", 7)]));
-    replicas.report(1, 105, 1062, &summary(&[("queue", 7)]));
+    replicas.submit_report(0, 104, 1052, &summary(&[("queue", 7)]));
+    replicas.submit_report(1, 105, 1062, &summary(&[("queue", 7)]));
     replicas
 }
 
@@ -165,16 +165,16 @@ proptest! {
 
     #[test]
     fn a_restored_state_handles_later_commands_like_the_original(
-        before in steps(40), after in steps(40),
+        before in arbitrary_history_steps(40), after in arbitrary_history_steps(40),
     ) {
         let mut first = FoldHarness::with_agreed_time(4);
         for step in &before {
-            first.step(step);
+            first.apply_step(step);
         }
         let mut second = first.clone_via_encoding();
         prop_assert_eq!(first.state.root(), second.state.root());
         for step in &after {
-            prop_assert_eq!(first.step(step), second.step(step), "{:?}", step);
+            prop_assert_eq!(first.apply_step(step), second.apply_step(step), "{:?}", step);
             prop_assert_eq!(first.state.root(), second.state.root());
             for replica in 0..4 {
                 let clock = first.state.now().unwrap_or_default().plus(WINDOW);
@@ -228,11 +228,11 @@ fn each_state_format_has_a_distinct_version() {
 
 fn state_version_and_digest(rules: Rules) -> (u32, String) {
     const HEADER_BYTES: usize = 4 + 32 + 8 + 32 + 32;
-    let mut replicas = populated_with_rules(rules);
-    replicas.submit_request(0, 7, bind("pool", &numbered_agent_key(1)));
+    let mut replicas = populated_harness_with_rules(rules);
+    replicas.submit_request(0, 7, bind_agent_key("pool", &numbered_agent_key(1)));
     let statement = |queue| {
         let seen = summary(&[("queue", queue)]);
-        let signed = replicas.signed_report(header(3, 105, 1062, &seen), &seen);
+        let signed = replicas.signed_report(report_header(3, 105, 1062, &seen), &seen);
         let ControlCommand::Report { report, .. } = signed else { panic!("expected a report command") };
         let bytes = report.header.statement(&replicas.state.committee().domain(0));
         SignedStatement { bytes, signature: report.signature }

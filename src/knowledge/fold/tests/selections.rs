@@ -3,7 +3,7 @@
 use super::*;
 
 /// Returns the genesis policies plus one policy for `series`.
-fn policies_with(series: &str) -> Vec<Policy> {
+fn policies_with_extra_series(series: &str) -> Vec<Policy> {
     let mut policies = genesis().policies;
     policies.push(Policy {
         name: "new".to_owned(),
@@ -25,7 +25,7 @@ fn close_with_selections(replicas: &mut FoldHarness, window: u64, selections: [D
             summary(if selection == in_force { &[("queue", 7), ("idle", 1)] } else { &[("queue", 7)] });
         let header = ReportHeader {
             selection: Some(selection),
-            ..header(replica, window, (window + 1) * 10 + 2, &seen)
+            ..report_header(replica, window, (window + 1) * 10 + 2, &seen)
         };
         last = replicas.apply(replicas.signed_report(header, &seen));
     }
@@ -33,10 +33,10 @@ fn close_with_selections(replicas: &mut FoldHarness, window: u64, selections: [D
 }
 
 #[test]
-fn a_new_policy_does_not_treat_older_reports_as_silence() {
+fn a_new_policy_does_not_treat_its_series_as_absent_in_reports_built_before_it() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     let old = replicas.state.selection().digest();
-    replicas.change_policies(1, &policies_with("idle"));
+    replicas.change_policies(1, &policies_with_extra_series("idle"));
     let new = replicas.state.selection().digest();
     let bytes = borsh::to_vec(&replicas.state).expect("in memory");
     replicas.state = FoldHarness::new(4)
@@ -56,11 +56,11 @@ fn a_new_policy_does_not_treat_older_reports_as_silence() {
 }
 
 #[test]
-fn a_report_counts_while_its_selection_is_one_of_the_last_eight() {
+fn a_report_is_merged_only_if_it_uses_one_of_the_last_eight_series_selections() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     let first = replicas.state.selection().digest();
     for change in 1..=8 {
-        replicas.change_policies(change, &policies_with(&format!("series-{change}")));
+        replicas.change_policies(change, &policies_with_extra_series(&format!("series-{change}")));
         let closed = close_with_selections(&mut replicas, 99 + change, [first; 4]);
         assert_eq!(closed.readings[0] == IndicatorReading::Unknown, change == 8, "after {change} changes");
         assert_eq!(closed.reporters[0].1 == MissedSamples::Anything, change == 8);
@@ -68,7 +68,7 @@ fn a_report_counts_while_its_selection_is_one_of_the_last_eight() {
 }
 
 #[test]
-fn a_conservation_check_waits_for_reports_that_have_all_its_terms() {
+fn a_conservation_check_waits_for_reports_that_carry_all_the_series_it_compares() {
     let checked = |stock: &str| {
         let of = |name| Selector { source: SourceId::new("airflow").ok(), ..indicator(name).selector };
         let condition = Condition::Conservation {
@@ -90,9 +90,9 @@ fn a_conservation_check_waits_for_reports_that_have_all_its_terms() {
 }
 
 #[test]
-fn rules_1_reject_a_report_with_a_selection() {
+fn rules_version_1_rejects_a_report_that_names_a_series_selection() {
     let mut replicas = FoldHarness::with_genesis(4, Genesis { rules: Rules::One, ..genesis() });
     let (seen, selection) = (summary(&[]), Some(replicas.state.selection().digest()));
-    let header = ReportHeader { selection, ..header(0, 100, 1012, &seen) };
+    let header = ReportHeader { selection, ..report_header(0, 100, 1012, &seen) };
     assert_eq!(replicas.apply(replicas.signed_report(header, &seen)).changes, [FoldChange::Malformed]);
 }

@@ -2,7 +2,7 @@
 
 use super::{
     operators::{ANA, BEA, stop},
-    policies::change,
+    policies::policy_change_request,
     targets::change_targets,
     *,
 };
@@ -24,7 +24,7 @@ impl FoldHarness {
         let mut request =
             change_targets(&self.state, |wanted| *wanted = pools.chain([targets[0].clone()]).collect());
         let has_pool = names.iter().any(|name| name.as_ref() == "pool");
-        let with_policies = change(&self.state, &policies[usize::from(!has_pool)..]);
+        let with_policies = policy_change_request(&self.state, &policies[usize::from(!has_pool)..]);
         if let (
             OperatorAction::ChangePolicies { policies, .. },
             OperatorAction::ChangePolicies { policies: wanted, .. },
@@ -38,14 +38,14 @@ impl FoldHarness {
 }
 
 #[test]
-fn endless_new_names_do_not_grow_the_state_or_restart_head_numbers() {
+fn repeatedly_replacing_targets_neither_grows_the_state_nor_restarts_head_numbers() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     let (mut sizes, mut numbers) = (Vec::new(), BTreeMap::new());
     let count = SHARD_TARGETS / 2 + 1;
     for round in 0..6 {
         let names: Vec<String> = (0..count).map(|number| format!("p{round}-{number:03}")).collect();
         replicas.set_pools(&names);
-        for head in heads(&replicas.submit_with_next_counter(ANA, stop(&[&names[count - 1]]))) {
+        for head in derived_heads(&replicas.submit_with_next_counter(ANA, stop(&[&names[count - 1]]))) {
             assert!(numbers.insert(head.shard, head.number) < Some(head.number));
         }
         sizes.push(borsh::object_length(&replicas.state).expect("in memory"));
@@ -59,14 +59,14 @@ fn endless_new_names_do_not_grow_the_state_or_restart_head_numbers() {
 }
 
 #[test]
-fn rules_2_never_reuse_a_slot() {
+fn rules_version_2_never_gives_a_removed_targets_index_to_another_target() {
     let mut replicas = FoldHarness::with_genesis(4, Genesis { rules: Rules::Two, ..genesis() });
     ["a", "b", "c"].into_iter().for_each(|name| replicas.set_pools(&[name]));
     assert_eq!(replicas.state.genesis().targets.len(), 5);
 }
 
 #[test]
-fn no_plan_or_receipt_of_a_removed_target_counts_after_it_returns() {
+fn old_plans_and_receipts_are_refused_after_a_removed_target_is_added_again() {
     // The target returns to its old slot, to a new slot, and to another target's slot.
     let rows: [(&[&[&str]], usize, u64); 3] = [
         (&[&[], &["pool"]], 1, 5),
@@ -84,7 +84,10 @@ fn no_plan_or_receipt_of_a_removed_target_counts_after_it_returns() {
         assert_eq!(replicas.state.genesis().target_index(&old.target), Some(slot));
         assert_eq!(replicas.state.newest_plans().count(), 0);
         let permit = replicas.state.operations().target(slot).expect("the target exists");
-        assert_eq!((permit.mode(), permit.receipt_counter(agent().public().id())), (Mode::Act, counter));
+        assert_eq!(
+            (permit.mode(), permit.receipt_counter(agent_secret_key().public().id())),
+            (Mode::Act, counter)
+        );
         assert_eq!(plan_refusal(&replicas.log_plan(&old)), Some(&PlanRefusal::BeforeResume));
 
         let new = plan(&replicas.state, 2, Digest::ZERO, 1012);

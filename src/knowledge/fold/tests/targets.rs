@@ -2,7 +2,7 @@
 
 use super::{
     operators::{BOB, operator_refusal},
-    policies::change,
+    policies::policy_change_request,
     *,
 };
 use crate::{
@@ -26,7 +26,7 @@ pub(super) fn change_targets(state: &ReplicatedState, edit: impl FnOnce(&mut Vec
     let mut wanted = before.clone();
     edit(&mut wanted);
     let changed = TargetChange::from_difference(before, &wanted).expect("something differs");
-    let mut request = change(state, policies);
+    let mut request = policy_change_request(state, policies);
     if let OperatorAction::ChangePolicies { targets: change, .. } = &mut request {
         *change = Some(changed);
     }
@@ -57,7 +57,7 @@ fn an_owner_can_narrow_its_targets_limits_alone_but_widening_needs_more_owners()
     assert_eq!(operator_refusal(&replicas.submit_request(BEA, 1, narrower.clone())), None);
     assert_eq!(max_slots(&replicas), 64, "the pool does not belong to Bea's owner");
     let policies = &replicas.state.genesis().policies[1..];
-    let fewer = change(&replicas.state, policies);
+    let fewer = policy_change_request(&replicas.state, policies);
     replicas.submit_request(BEA, 2, fewer.clone());
     replicas.submit_request(ANA, 1, narrower);
     assert_eq!(max_slots(&replicas), 32);
@@ -79,7 +79,7 @@ fn an_owner_can_narrow_its_targets_limits_alone_but_widening_needs_more_owners()
 
 /// Checks rule FOLD-O17.
 #[test]
-fn a_signature_covers_exactly_the_change_that_was_signed() {
+fn an_operators_signature_counts_only_for_the_exact_target_change_that_was_signed() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     let more_plans = |targets: &mut Vec<Target>| targets[0].plans_per_hour += 1;
     let both = |targets: &mut Vec<Target>| {
@@ -115,7 +115,7 @@ fn other_owners_cannot_widen_a_targets_limits_without_its_owner() {
     let operators = Operators::new(operators, &[], 2);
     let committee = replicas.state.committee().clone();
     replicas.state = ReplicatedState::new(genesis(), committee, operators).expect("the genesis is checked");
-    replicas.tick_all_replicas(START_SECS);
+    replicas.submit_all_clocks(START_SECS);
     let wider = change_targets(&replicas.state, with_max_slots(99));
     for other in [BEA, BOB] {
         assert_eq!(operator_refusal(&replicas.submit_request(other, 1, wider.clone())), None);
@@ -127,10 +127,10 @@ fn other_owners_cannot_widen_a_targets_limits_without_its_owner() {
 
 /// Checks rule FOLD-F7.
 #[test]
-fn a_removed_target_leaves_its_slot_empty_and_regains_it_when_added_again() {
+fn a_removed_target_leaves_its_index_unused_and_regains_it_when_added_again() {
     let under_rules_2 = || FoldHarness::with_genesis(4, Genesis { rules: Rules::Two, ..genesis() });
     let mut replicas = under_rules_2();
-    replicas.tick_all_replicas(START_SECS);
+    replicas.submit_all_clocks(START_SECS);
     let closed = replicas.close_window_with_all_reports(100, &summary(&[("queue", 200)]));
     let first = plan(&replicas.state, 1, Digest::ZERO, 1012);
     assert_eq!(plan_refusal(&replicas.log_plan(&first)), None);
@@ -141,7 +141,7 @@ fn a_removed_target_leaves_its_slot_empty_and_regains_it_when_added_again() {
         .to_string();
     assert!(why.contains("there is no target pool"), "{why}");
     let policies: Vec<Policy> = replicas.state.genesis().policies[1..].to_vec();
-    let mut without = change(&replicas.state, &policies);
+    let mut without = policy_change_request(&replicas.state, &policies);
     let remaining: Vec<Target> =
         replicas.state.genesis().targets.iter().filter(|target| is_other(target)).cloned().collect();
     if let OperatorAction::ChangePolicies { targets, .. } = &mut without {
@@ -153,7 +153,8 @@ fn a_removed_target_leaves_its_slot_empty_and_regains_it_when_added_again() {
     let why = operator_refusal(&replicas.submit_request(ANA, 3, operators::stop(&["pool"])));
     assert_eq!(why, Some(OperatorRefusal::UnknownTarget(target_id("pool"))));
     let reported = replicas.submit_request(ANA, 4, operators::stop(&["dag"]));
-    let lines: Vec<&str> = heads(&reported)[0].targets.iter().map(|line| line.target.as_str()).collect();
+    let lines: Vec<&str> =
+        derived_heads(&reported)[0].targets.iter().map(|line| line.target.as_str()).collect();
     assert_eq!(lines, ["dag"]);
     let bytes = borsh::to_vec(&replicas.state).expect("in memory");
     let restored = under_rules_2().state.decode_state(&mut &bytes[..]).expect("the encoded state is valid");
@@ -180,7 +181,7 @@ fn a_source_gets_another_owner_once_both_owners_have_signed() {
         vec![BoundSource { id: SourceId::new("airflow").expect("a valid name"), owner: owner.to_owned() }]
     };
     let to = |state: &ReplicatedState, owner: &str| {
-        let mut request = change(state, &state.genesis().policies);
+        let mut request = policy_change_request(state, &state.genesis().policies);
         if let OperatorAction::ChangePolicies { sources, .. } = &mut request {
             *sources = SourceChange::from_difference(&state.genesis().sources, &bound(owner)).map(Box::new);
         }
@@ -199,18 +200,18 @@ fn a_source_gets_another_owner_once_both_owners_have_signed() {
 /// Checks rule FOLD-O17.
 #[test]
 fn timings_can_change_except_the_window_and_checkpoint_interval() {
-    type Edit = fn(&mut Parameters);
+    type ParametersEdit = fn(&mut Parameters);
     let mut replicas = FoldHarness::with_agreed_time(4);
-    let to = |state: &ReplicatedState, edit: Edit| {
+    let to = |state: &ReplicatedState, edit: ParametersEdit| {
         let mut after = state.genesis().parameters;
         edit(&mut after);
-        let mut request = change(state, &state.genesis().policies);
+        let mut request = policy_change_request(state, &state.genesis().policies);
         if let OperatorAction::ChangePolicies { times, .. } = &mut request {
             *times = TimingChange::from_difference(&state.genesis().parameters, &after).map(Box::new);
         }
         request
     };
-    let refusals: [(Edit, &str); 3] = [
+    let refusals: [(ParametersEdit, &str); 3] = [
         (|times| times.window = Millis::from_secs(20), "can be changed only by a new root"),
         (|times| times.checkpoint_interval += 1, "can be changed only by a new root"),
         (|times| times.settle = Millis::from_secs(99), "deadline must be at least"),
@@ -302,7 +303,7 @@ fn invalid_targets_are_refused_with_a_reason() {
     assert_eq!(replicas.state.genesis(), state.genesis());
 
     let mut first = FoldHarness::with_genesis(4, Genesis { rules: Rules::One, ..genesis() });
-    first.tick_all_replicas(START_SECS);
+    first.submit_all_clocks(START_SECS);
     let request = change_targets(&first.state, with_max_slots(32));
     let why = operator_refusal(&first.submit_request(ANA, 1, request))
         .expect("earlier releases do not support target changes");

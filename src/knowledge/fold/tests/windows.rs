@@ -10,7 +10,7 @@ fn the_first_window_contains_the_first_agreed_time() {
     let mut replicas = FoldHarness::new(4);
     let seen = summary(&[("queue", 1)]);
     for replica in 0..4 {
-        let refused = first_report_refusal(&replicas.report(replica, 99, 1002, &seen));
+        let refused = first_report_refusal(&replicas.submit_report(replica, 99, 1002, &seen));
         assert_eq!(refused, Some(ReportRefusal::OutsideOpenWindows), "window 99 is before the first");
     }
     assert_eq!(replicas.state.now(), Some(at(1002)), "refused reports still advance agreed time");
@@ -24,42 +24,42 @@ fn closed_and_overdue_windows_refuse_reports() {
     let seen = summary(&[]);
     replicas.close_window_with_all_reports(100, &seen);
     assert_eq!(
-        first_report_refusal(&replicas.report(0, 100, 1013, &seen)),
+        first_report_refusal(&replicas.submit_report(0, 100, 1013, &seen)),
         Some(ReportRefusal::OutsideOpenWindows)
     );
-    replicas.tick_all_replicas(1049);
-    assert_eq!(first_report_refusal(&replicas.report(0, 101, 1049, &seen)), None);
-    replicas.tick_all_replicas(1060);
+    replicas.submit_all_clocks(1049);
+    assert_eq!(first_report_refusal(&replicas.submit_report(0, 101, 1049, &seen)), None);
+    replicas.submit_all_clocks(1060);
     assert_eq!(
-        first_report_refusal(&replicas.report(0, 102, 1060, &seen)),
+        first_report_refusal(&replicas.submit_report(0, 102, 1060, &seen)),
         Some(ReportRefusal::OutsideOpenWindows)
     );
-    assert_eq!(first_report_refusal(&replicas.report(0, 103, 1060, &seen)), None);
+    assert_eq!(first_report_refusal(&replicas.submit_report(0, 103, 1060, &seen)), None);
 }
 
 /// Checks rule FOLD-W3.
 #[test]
-fn a_window_is_not_reported_before_its_close() {
+fn a_report_signed_before_its_window_ends_is_refused() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     let seen = summary(&[]);
     assert_eq!(
-        first_report_refusal(&replicas.report(0, 100, 1009, &seen)),
+        first_report_refusal(&replicas.submit_report(0, 100, 1009, &seen)),
         Some(ReportRefusal::OutsideOpenWindows)
     );
-    assert_eq!(first_report_refusal(&replicas.report(0, 100, 1010, &seen)), None);
+    assert_eq!(first_report_refusal(&replicas.submit_report(0, 100, 1010, &seen)), None);
 }
 
 /// Checks rule FOLD-W4.
 #[test]
 fn only_a_replicas_first_report_for_a_window_counts() {
     let mut replicas = FoldHarness::with_agreed_time(4);
-    replicas.report(0, 100, 1012, &summary(&[("queue", 1)]));
-    let second = replicas.report(0, 100, 1012, &summary(&[("queue", 2)]));
+    replicas.submit_report(0, 100, 1012, &summary(&[("queue", 1)]));
+    let second = replicas.submit_report(0, 100, 1012, &summary(&[("queue", 2)]));
     assert_eq!(first_report_refusal(&second), Some(ReportRefusal::Duplicate));
     for replica in 1..3 {
-        replicas.report(replica, 100, 1012, &summary(&[("queue", 1)]));
+        replicas.submit_report(replica, 100, 1012, &summary(&[("queue", 1)]));
     }
-    let last = replicas.report(3, 100, 1012, &summary(&[("queue", 9)]));
+    let last = replicas.submit_report(3, 100, 1012, &summary(&[("queue", 9)]));
     let readings = &last.newest_closed().expect("all have reported").readings;
     let one = Quantity::from_i64(1);
     assert!(
@@ -73,23 +73,23 @@ fn each_replicas_reports_are_kept_for_the_newest_eight_open_windows() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     let seen = summary(&[]);
     for window in 101..109 {
-        assert_eq!(first_report_refusal(&replicas.report(0, window, (window + 1) * 10, &seen)), None);
+        assert_eq!(first_report_refusal(&replicas.submit_report(0, window, (window + 1) * 10, &seen)), None);
     }
-    let older = replicas.report(0, 100, 1090, &seen);
+    let older = replicas.submit_report(0, 100, 1090, &seen);
     assert_eq!(first_report_refusal(&older), Some(ReportRefusal::OutsideOpenWindows), "older than all eight");
     assert_eq!(
-        first_report_refusal(&replicas.report(0, 109, 1100, &seen)),
+        first_report_refusal(&replicas.submit_report(0, 109, 1100, &seen)),
         None,
         "a newer report evicts the oldest"
     );
-    let again = replicas.report(0, 101, 1100, &seen);
+    let again = replicas.submit_report(0, 101, 1100, &seen);
     assert_eq!(
         first_report_refusal(&again),
         Some(ReportRefusal::OutsideOpenWindows),
         "the evicted report cannot be resubmitted"
     );
     assert_eq!(
-        first_report_refusal(&replicas.report(1, 101, 1100, &seen)),
+        first_report_refusal(&replicas.submit_report(1, 101, 1100, &seen)),
         None,
         "the limit of eight applies per replica"
     );
@@ -102,29 +102,33 @@ fn a_window_closes_with_all_reports_with_a_quorum_after_a_wait_or_at_its_deadlin
     let confirmed = vec![(100, 1, Finality::Confirmed)];
     let mut all = FoldHarness::with_agreed_time(4);
     for replica in 0..3 {
-        assert_eq!(closed_windows(&all.report(replica, 100, 1012, &seen)), []);
+        assert_eq!(closed_windows(&all.submit_report(replica, 100, 1012, &seen)), []);
     }
     assert_eq!(
-        closed_windows(&all.report(3, 100, 1012, &seen)),
+        closed_windows(&all.submit_report(3, 100, 1012, &seen)),
         confirmed,
         "(a) all, before the settled point"
     );
 
     let mut quorum = FoldHarness::with_agreed_time(4);
     for replica in 0..3 {
-        quorum.report(replica, 100, 1012, &seen);
+        quorum.submit_report(replica, 100, 1012, &seen);
     }
-    quorum.tick(0, 1015);
-    assert_eq!(closed_windows(&quorum.tick(1, 1014)), [], "agreed time is 1014, one second before");
-    assert_eq!(closed_windows(&quorum.tick(1, 1015)), confirmed, "(b) a quorum, and close + grace + settle");
+    quorum.submit_clock(0, 1015);
+    assert_eq!(closed_windows(&quorum.submit_clock(1, 1014)), [], "agreed time is 1014, one second before");
+    assert_eq!(
+        closed_windows(&quorum.submit_clock(1, 1015)),
+        confirmed,
+        "(b) a quorum, and close + grace + settle"
+    );
 
     let mut deadline = FoldHarness::with_agreed_time(4);
-    deadline.report(0, 100, 1012, &seen);
-    deadline.report(1, 100, 1012, &seen);
-    deadline.tick_all_replicas(1039);
-    deadline.tick(0, 1040);
+    deadline.submit_report(0, 100, 1012, &seen);
+    deadline.submit_report(1, 100, 1012, &seen);
+    deadline.submit_all_clocks(1039);
+    deadline.submit_clock(0, 1040);
     assert_eq!(
-        closed_windows(&deadline.tick(1, 1040)),
+        closed_windows(&deadline.submit_clock(1, 1040)),
         [(100, 1, Finality::Unconfirmed)],
         "(c) the deadline"
     );
@@ -132,32 +136,32 @@ fn a_window_closes_with_all_reports_with_a_quorum_after_a_wait_or_at_its_deadlin
 
 /// Checks rule FOLD-W7.
 #[test]
-fn a_final_window_first_closes_older_ones() {
+fn closing_a_window_first_closes_all_older_windows() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     let seen = summary(&[]);
-    replicas.report(0, 100, 1012, &seen);
+    replicas.submit_report(0, 100, 1012, &seen);
     for replica in 0..3 {
-        replicas.report(replica, 101, 1022, &seen);
+        replicas.submit_report(replica, 101, 1022, &seen);
     }
     let mut quick = replicas.clone();
-    let late = quick.report(3, 101, 1022, &seen);
+    let late = quick.submit_report(3, 101, 1022, &seen);
     assert_eq!(closed_windows(&late), [(100, 1, Finality::Unconfirmed), (101, 2, Finality::Confirmed)]);
     assert_eq!(late.newest_closed().map(|closed| closed.window), Some(WindowIndex::new(101)));
 }
 
 /// Checks rule FOLD-W8.
 #[test]
-fn a_range_without_reports_closes_as_one_gap() {
+fn consecutive_windows_without_reports_close_as_one_gap() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     let seen = summary(&[]);
     replicas.close_window_with_all_reports(100, &seen);
-    let outage = replicas.tick_all_replicas(5000);
-    assert!(outage.iter().all(|applied| gaps(applied).is_empty()), "a gap waits for the next report");
+    let outage = replicas.submit_all_clocks(5000);
+    assert!(outage.iter().all(|applied| window_gaps(applied).is_empty()), "a gap waits for the next report");
     for replica in 0..3 {
-        replicas.report(replica, 500, 5012, &seen);
+        replicas.submit_report(replica, 500, 5012, &seen);
     }
-    let last = replicas.report(3, 500, 5012, &seen);
-    assert_eq!(gaps(&last), [(101, 499, 2)]);
+    let last = replicas.submit_report(3, 500, 5012, &seen);
+    assert_eq!(window_gaps(&last), [(101, 499, 2)]);
     assert_eq!(
         closed_windows(&last),
         [(500, 3, Finality::Confirmed)],
@@ -165,20 +169,24 @@ fn a_range_without_reports_closes_as_one_gap() {
     );
     assert!(matches!(last.changes[0], FoldChange::Gap { .. }), "the gap comes before the window");
     for replica in 0..3 {
-        replicas.report(replica, 502, 5032, &seen);
+        replicas.submit_report(replica, 502, 5032, &seen);
     }
-    assert_eq!(gaps(&replicas.report(3, 502, 5032, &seen)), [(501, 501, 4)], "a single window can be a gap");
+    assert_eq!(
+        window_gaps(&replicas.submit_report(3, 502, 5032, &seen)),
+        [(501, 501, 4)],
+        "a single window can be a gap"
+    );
 }
 
 /// Checks rule FOLD-W9.
 #[test]
-fn a_partial_report_counts_for_finality_but_not_for_the_merge() {
+fn a_report_that_missed_samples_helps_close_its_window_but_its_values_are_not_merged() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     for replica in 0..3 {
-        replicas.report(replica, 100, 1012, &summary(&[("queue", 7)]));
+        replicas.submit_report(replica, 100, 1012, &summary(&[("queue", 7)]));
     }
     let missed = summary(&[("queue", 1)]);
-    let partial = ReportHeader { missed: MissedSamples::Anything, ..header(3, 100, 1012, &missed) };
+    let partial = ReportHeader { missed: MissedSamples::Anything, ..report_header(3, 100, 1012, &missed) };
     let last = replicas.apply(replicas.signed_report(partial, &missed));
     let window = last.newest_closed().expect("all have reported");
     assert_eq!(window.reporters.iter().filter(|(_, missed)| *missed == MissedSamples::Anything).count(), 1);
@@ -196,19 +204,19 @@ fn a_replica_submits_its_clock_when_a_window_only_waits_for_agreed_time() {
     let wants = |replicas: &FoldHarness, seconds| {
         replicas.state.should_submit_tick(replica_index(0), at(0), at(seconds))
     };
-    replicas.report(0, 100, 1012, &seen);
-    replicas.report(1, 100, 1012, &seen);
+    replicas.submit_report(0, 100, 1012, &seen);
+    replicas.submit_report(1, 100, 1012, &seen);
     assert!(!wants(&replicas, 1015), "no quorum yet");
-    replicas.report(2, 100, 1012, &seen);
+    replicas.submit_report(2, 100, 1012, &seen);
     assert!(!wants(&replicas, 1014), "the window has not settled by the replica's clock");
     assert!(wants(&replicas, 1015));
     assert!(
         !replicas.state.should_submit_tick(replica_index(0), at(1015), at(1016)),
         "a tick is already in flight"
     );
-    replicas.tick(0, 1015);
+    replicas.submit_clock(0, 1015);
     assert!(!wants(&replicas, 1016), "the replica's tick is already logged");
     assert!(replicas.state.should_submit_tick(replica_index(1), at(0), at(1016)));
-    assert_eq!(closed_windows(&replicas.tick(1, 1016)), [(100, 1, Finality::Confirmed)]);
+    assert_eq!(closed_windows(&replicas.submit_clock(1, 1016)), [(100, 1, Finality::Confirmed)]);
     assert!(!replicas.state.should_submit_tick(replica_index(2), at(0), at(1016)), "the window is closed");
 }

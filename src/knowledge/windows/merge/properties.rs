@@ -35,7 +35,7 @@ enum RawSamples {
 /// The samples that a replica received for the metric `m`, keyed by the `task` attribute.
 type SamplesByTask = BTreeMap<u8, RawSamples>;
 
-fn key(task: u8) -> SeriesKey {
+fn task_series_key(task: u8) -> SeriesKey {
     SeriesKey {
         source: SourceId::new("engine").expect("a valid name"),
         name: "m".to_owned(),
@@ -47,20 +47,20 @@ fn key(task: u8) -> SeriesKey {
     }
 }
 
-fn number(value: i64) -> Quantity {
+fn to_quantity(value: i64) -> Quantity {
     Quantity::from_i64(value)
 }
 
-fn report(view: &SamplesByTask) -> WindowSummary {
+fn summarize_samples(view: &SamplesByTask) -> WindowSummary {
     let summary = |seen: &RawSamples| match seen {
         RawSamples::Level(values) => SeriesSummary::Level {
-            last: number(*values.last().expect("a level has a value")),
-            min: number(*values.iter().min().expect("a level has a value")),
-            max: number(*values.iter().max().expect("a level has a value")),
-            sum: number(values.iter().sum()),
+            last: to_quantity(*values.last().expect("a level has a value")),
+            min: to_quantity(*values.iter().min().expect("a level has a value")),
+            max: to_quantity(*values.iter().max().expect("a level has a value")),
+            sum: to_quantity(values.iter().sum()),
             samples: values.len() as u64,
         },
-        RawSamples::Rise(rise) => SeriesSummary::Increase { increase: number(*rise), samples: 1 },
+        RawSamples::Rise(rise) => SeriesSummary::Increase { increase: to_quantity(*rise), samples: 1 },
         RawSamples::Values(values) => {
             let mut counts = [0_u64; BOUNDS.len() + 1];
             for value in values {
@@ -68,13 +68,15 @@ fn report(view: &SamplesByTask) -> WindowSummary {
             }
             SeriesSummary::Distribution {
                 count: values.len() as u64,
-                sum: number(values.iter().map(|value| i64::from(*value)).sum()),
+                sum: to_quantity(values.iter().map(|value| i64::from(*value)).sum()),
                 samples: 1,
                 buckets: Buckets::from_explicit_bounds(&BOUNDS, &counts).expect("the bounds rise"),
             }
         }
     };
-    WindowSummary { series: view.iter().map(|(task, seen)| (key(*task), summary(seen))).collect() }
+    WindowSummary {
+        series: view.iter().map(|(task, seen)| (task_series_key(*task), summary(seen))).collect(),
+    }
 }
 
 /// Returns the range in which one replica's value must lie, or `None` if it has no samples for the statistic.
@@ -117,7 +119,7 @@ fn pooled_statistic(statistic: Statistic, seen: &[RawSamples]) -> Option<(Quanti
     let gained: Vec<&Vec<u32>> = gained.collect();
     let mut values: Vec<u32> = gained.iter().copied().flatten().copied().collect();
     values.sort_unstable();
-    let exact = |value: Option<i64>| value.map(|value| (number(value), number(value)));
+    let exact = |value: Option<i64>| value.map(|value| (to_quantity(value), to_quantity(value)));
     let quantile = |hundredths: usize| {
         // Find the smallest value that this percentage of the values does not exceed.
         let rank = (values.len() * hundredths).div_ceil(100).max(1);
@@ -161,7 +163,7 @@ fn indicators() -> impl Iterator<Item = Indicator> {
     })
 }
 
-fn merge<'a>(n: usize, reports: &'a [WindowSummary]) -> CountedReports<'a> {
+fn count_reports<'a>(n: usize, reports: &'a [WindowSummary]) -> CountedReports<'a> {
     let size = CommitteeSize::new(n).expect("a possible size");
     CountedReports::new(
         Rules::NEWEST,
@@ -206,7 +208,7 @@ fn arbitrary_report() -> impl Strategy<Value = WindowSummary> {
             SeriesSummary::Distribution { count, sum, samples: 1, buckets }
         });
     let series = prop_oneof![level, increase, distribution];
-    proptest::collection::btree_map((0_u8..4).prop_map(key), series, 0..4)
+    proptest::collection::btree_map((0_u8..4).prop_map(task_series_key), series, 0..4)
         .prop_map(|series| WindowSummary { series })
 }
 
@@ -222,7 +224,7 @@ struct MergeScenario {
 
 impl MergeScenario {
     fn reports(&self) -> Vec<WindowSummary> {
-        self.honest.iter().map(report).chain(self.wrong.iter().cloned()).collect()
+        self.honest.iter().map(summarize_samples).chain(self.wrong.iter().cloned()).collect()
     }
 
     /// Returns whether at most f reports are wrong or missing in total.
@@ -239,7 +241,7 @@ impl MergeScenario {
     }
 }
 
-fn cases() -> impl Strategy<Value = MergeScenario> {
+fn arbitrary_scenarios() -> impl Strategy<Value = MergeScenario> {
     (0..SIZES.len())
         .prop_flat_map(|index| {
             let (n, faults, quorum) = SIZES[index];
@@ -265,9 +267,9 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(600))]
 
     #[test]
-    fn f_wrong_reports_cannot_move_any_statistic_out_of_the_honest_range(case in cases()) {
+    fn f_wrong_reports_cannot_move_any_statistic_out_of_the_honest_range(case in arbitrary_scenarios()) {
         let reports = case.reports();
-        let merged = merge(case.n, &reports);
+        let merged = count_reports(case.n, &reports);
         for indicator in indicators() {
             let MergeOutcome::Value(Interval { low, median, high }) = merged.indicator(&indicator) else { continue };
             let range = case.honest_range(&indicator);
@@ -282,7 +284,7 @@ proptest! {
         // Check the individual series, which dashboards show.
         for (shown, statistics) in merged.all_series() {
             let of_one = |view: &SamplesByTask| -> SamplesByTask {
-                view.iter().filter(|(task, _)| key(**task) == shown).map(|(task, seen)| (*task, seen.clone())).collect()
+                view.iter().filter(|(task, _)| task_series_key(**task) == shown).map(|(task, seen)| (*task, seen.clone())).collect()
             };
             let alone = MergeScenario { honest: case.honest.iter().map(of_one).collect(), ..case.clone() };
             for (statistic, Interval { low, median, high }) in statistics {
@@ -297,14 +299,14 @@ proptest! {
     }
 
     #[test]
-    fn identical_honest_reports_merge_to_their_own_value(case in cases(), shared in arbitrary_samples_by_task()) {
+    fn identical_honest_reports_merge_to_their_own_value(case in arbitrary_scenarios(), shared in arbitrary_samples_by_task()) {
         let case = MergeScenario { honest: vec![shared.clone(); case.honest.len()], ..case };
         let reports = case.reports();
-        let (merged, alone) = (merge(case.n, &reports), [report(&shared)]);
+        let (merged, alone) = (count_reports(case.n, &reports), [summarize_samples(&shared)]);
         for indicator in indicators() {
             let own = expected_range(indicator.statistic, indicator.combine, &shared);
             // In a committee of one, the merged value is that of the only report.
-            let expected = merge(1, &alone).indicator(&indicator);
+            let expected = count_reports(1, &alone).indicator(&indicator);
             match (expected, own) {
                 (MergeOutcome::NoSamples, None) => {}
                 (MergeOutcome::Value(Interval { low, median, high }), Some((least, most))) => {
@@ -337,38 +339,38 @@ proptest! {
     ) {
         let values: Vec<i64> = honest.iter().copied().chain([wrong]).take(3).collect();
         let reports: Vec<WindowSummary> =
-            values.iter().map(|value| report(&SamplesByTask::from([(0, RawSamples::Level(vec![*value]))]))).collect();
+            values.iter().map(|value| summarize_samples(&SamplesByTask::from([(0, RawSamples::Level(vec![*value]))]))).collect();
         let indicator = indicators().next().expect("the first indicator uses the last value");
-        let MergeOutcome::Value(Interval { low, high, .. }) = merge(4, &reports).indicator(&indicator) else {
+        let MergeOutcome::Value(Interval { low, high, .. }) = count_reports(4, &reports).indicator(&indicator) else {
             return Err(TestCaseError::fail("three of four reports must produce a value"));
         };
         for value in honest {
-            prop_assert!(low <= number(value) && number(value) <= high);
+            prop_assert!(low <= to_quantity(value) && to_quantity(value) <= high);
         }
     }
 
     #[test]
-    fn wrong_reports_cannot_change_whether_there_are_samples(case in cases(), shared in arbitrary_samples_by_task()) {
+    fn wrong_reports_cannot_change_whether_there_are_samples(case in arbitrary_scenarios(), shared in arbitrary_samples_by_task()) {
         // If no honest replica has samples, the result is "no samples" or unknown.
         let silent = MergeScenario { honest: vec![SamplesByTask::new(); case.honest.len()], ..case.clone() };
         let reports = silent.reports();
         for indicator in indicators() {
-            let merged = merge(silent.n, &reports).indicator(&indicator);
+            let merged = count_reports(silent.n, &reports).indicator(&indicator);
             let output = merged == MergeOutcome::NoSamples || (!silent.is_within_the_fault_bound() && merged == MergeOutcome::Unknown);
             prop_assert!(output, "{indicator:?}: {merged:?}");
         }
-        prop_assert!(merge(silent.n, &reports).all_series().is_empty());
+        prop_assert!(count_reports(silent.n, &reports).all_series().is_empty());
         // If all honest replicas have samples, f other reports cannot make the result "no samples".
         let received = MergeScenario { honest: vec![shared.clone(); case.honest.len()], ..case };
         let reports = received.reports();
         for indicator in indicators().filter(|one| expected_range(one.statistic, one.combine, &shared).is_some()) {
-            prop_assert_ne!(merge(received.n, &reports).indicator(&indicator), MergeOutcome::NoSamples);
+            prop_assert_ne!(count_reports(received.n, &reports).indicator(&indicator), MergeOutcome::NoSamples);
         }
     }
 
     #[test]
     fn neither_the_order_of_reports_nor_how_they_are_grouped_matters(
-        (case, order) in cases().prop_flat_map(|case| {
+        (case, order) in arbitrary_scenarios().prop_flat_map(|case| {
             let indices: Vec<usize> = (0..case.honest.len() + case.wrong.len()).collect();
             (Just(case), Just(indices).prop_shuffle())
         }),
@@ -384,7 +386,7 @@ proptest! {
         }
         let size = CommitteeSize::new(case.n).expect("a possible size");
         let (first, second, third) =
-            (merge(case.n, &reports), merge(case.n, &shuffled), CountedReports::new(Rules::NEWEST, size, grouped, BTreeSet::new()));
+            (count_reports(case.n, &reports), count_reports(case.n, &shuffled), CountedReports::new(Rules::NEWEST, size, grouped, BTreeSet::new()));
         for indicator in indicators() {
             let expected = first.indicator(&indicator);
             prop_assert_eq!(second.indicator(&indicator), expected);

@@ -18,7 +18,7 @@ use quorate_documents::{
 };
 use quorate_types::{CommitteeSize, Quantity, SourceId};
 
-fn number(value: i64) -> Quantity {
+fn to_quantity(value: i64) -> Quantity {
     Quantity::from_i64(value)
 }
 
@@ -35,10 +35,10 @@ fn key(source: &str, name: &str, task: &str) -> SeriesKey {
 
 fn gauge_summary(values: &[i64]) -> SeriesSummary {
     SeriesSummary::Level {
-        last: number(*values.last().expect("a level has a value")),
-        min: number(*values.iter().min().expect("a level has a value")),
-        max: number(*values.iter().max().expect("a level has a value")),
-        sum: number(values.iter().sum()),
+        last: to_quantity(*values.last().expect("a level has a value")),
+        min: to_quantity(*values.iter().min().expect("a level has a value")),
+        max: to_quantity(*values.iter().max().expect("a level has a value")),
+        sum: to_quantity(values.iter().sum()),
         samples: values.len() as u64,
     }
 }
@@ -53,7 +53,7 @@ fn indicator(statistic: Statistic, combine: SeriesAggregation) -> Indicator {
     Indicator { selector, statistic, combine }
 }
 
-fn size(n: usize) -> CommitteeSize {
+fn committee_size(n: usize) -> CommitteeSize {
     CommitteeSize::new(n).expect("a possible size")
 }
 
@@ -63,7 +63,7 @@ fn merge(n: usize, values: &[Option<i64>]) -> MergeOutcome {
     let summaries: Vec<WindowSummary> = values.iter().map(|value| summary_with_value(*value)).collect();
     let reports = CountedReports::new(
         Rules::NEWEST,
-        size(n),
+        committee_size(n),
         summaries
             .iter()
             .map(|summary| ReportGroup {
@@ -85,8 +85,12 @@ fn merge(n: usize, values: &[Option<i64>]) -> MergeOutcome {
     merged
 }
 
-fn value(low: i64, median: i64, high: i64) -> MergeOutcome {
-    MergeOutcome::Value(Interval { low: number(low), median: number(median), high: number(high) })
+fn merged_interval(low: i64, median: i64, high: i64) -> MergeOutcome {
+    MergeOutcome::Value(Interval {
+        low: to_quantity(low),
+        median: to_quantity(median),
+        high: to_quantity(high),
+    })
 }
 
 #[test]
@@ -94,25 +98,50 @@ fn reports_merge_according_to_the_rules() {
     let (none, unknown) = (MergeOutcome::NoSamples, MergeOutcome::Unknown);
     let cases: [(&str, usize, &[Option<i64>], MergeOutcome); 21] = [
         ("MERGE-2 no report", 1, &[], unknown),
-        ("n = 1", 1, &[Some(7)], value(7, 7, 7)),
+        ("n = 1", 1, &[Some(7)], merged_interval(7, 7, 7)),
         ("n = 1, no samples", 1, &[None], none),
-        ("n = 2, one report", 2, &[Some(7)], value(7, 7, 7)),
-        ("n = 3 trims nothing", 3, &[Some(1), Some(5), Some(9)], value(1, 5, 9)),
+        ("n = 2, one report", 2, &[Some(7)], merged_interval(7, 7, 7)),
+        ("n = 3 trims nothing", 3, &[Some(1), Some(5), Some(9)], merged_interval(1, 5, 9)),
         ("MERGE-2 m = 2f", 4, &[Some(7), Some(7)], unknown),
-        ("MERGE-5 the lower of two middle values", 4, &[Some(1), Some(2), Some(5), Some(9)], value(2, 2, 5)),
-        ("MERGE-6 a missing report uses up one fault", 4, &[Some(9), Some(2), Some(1)], value(1, 2, 9)),
+        (
+            "MERGE-5 the lower of two middle values",
+            4,
+            &[Some(1), Some(2), Some(5), Some(9)],
+            merged_interval(2, 2, 5),
+        ),
+        (
+            "MERGE-6 a missing report uses up one fault",
+            4,
+            &[Some(9), Some(2), Some(1)],
+            merged_interval(1, 2, 9),
+        ),
         ("MERGE-3 a majority without samples", 4, &[None, None, None, Some(1)], none),
         ("MERGE-3 two of three without samples", 4, &[None, None, Some(1)], none),
         ("MERGE-4 exactly half", 4, &[None, None, Some(1), Some(1)], unknown),
         ("MERGE-4 exactly half, with nothing to trim", 2, &[None, Some(1)], unknown),
         ("MERGE-4 two of three cannot be trimmed", 4, &[None, Some(1), Some(1)], unknown),
-        ("MERGE-4 three of four can be trimmed", 4, &[None, Some(1), Some(2), Some(9)], value(2, 2, 2)),
-        ("n = 5, all", 5, &[Some(1), Some(2), Some(3), Some(4), Some(5)], value(2, 3, 4)),
-        ("n = 5, a quorum", 5, &[Some(1), Some(2), Some(3), Some(4)], value(1, 2, 4)),
-        ("n = 5, below a quorum", 5, &[Some(1), Some(2), Some(3)], value(1, 2, 3)),
-        ("n = 7, all", 7, &[Some(1), Some(2), Some(3), Some(4), Some(5), Some(6), Some(7)], value(3, 4, 5)),
-        ("n = 7, one missing", 7, &[Some(1), Some(2), Some(3), Some(4), Some(5), Some(6)], value(2, 3, 5)),
-        ("n = 7, two missing", 7, &[Some(1), Some(2), Some(3), Some(4), Some(5)], value(1, 3, 5)),
+        (
+            "MERGE-4 three of four can be trimmed",
+            4,
+            &[None, Some(1), Some(2), Some(9)],
+            merged_interval(2, 2, 2),
+        ),
+        ("n = 5, all", 5, &[Some(1), Some(2), Some(3), Some(4), Some(5)], merged_interval(2, 3, 4)),
+        ("n = 5, a quorum", 5, &[Some(1), Some(2), Some(3), Some(4)], merged_interval(1, 2, 4)),
+        ("n = 5, below a quorum", 5, &[Some(1), Some(2), Some(3)], merged_interval(1, 2, 3)),
+        (
+            "n = 7, all",
+            7,
+            &[Some(1), Some(2), Some(3), Some(4), Some(5), Some(6), Some(7)],
+            merged_interval(3, 4, 5),
+        ),
+        (
+            "n = 7, one missing",
+            7,
+            &[Some(1), Some(2), Some(3), Some(4), Some(5), Some(6)],
+            merged_interval(2, 3, 5),
+        ),
+        ("n = 7, two missing", 7, &[Some(1), Some(2), Some(3), Some(4), Some(5)], merged_interval(1, 3, 5)),
         ("n = 7, three missing", 7, &[Some(1), Some(2), Some(3), Some(4)], unknown),
     ];
     for (name, n, values, expected) in cases {
@@ -127,9 +156,9 @@ fn grouped_reports_count_as_much_as_separate_ones() {
         ReportGroup { summary: &seven, reports: 3, missed: &MissedSamples::Nothing, earlier: None },
         ReportGroup { summary: &nine, reports: 1, missed: &MissedSamples::Nothing, earlier: None },
     ];
-    let merged = CountedReports::new(Rules::NEWEST, size(4), distinct, BTreeSet::new())
+    let merged = CountedReports::new(Rules::NEWEST, committee_size(4), distinct, BTreeSet::new())
         .indicator(&indicator(Statistic::Last, SeriesAggregation::Sum));
-    assert_eq!(merged, value(7, 7, 7));
+    assert_eq!(merged, merged_interval(7, 7, 7));
 }
 
 /// Checks rule MERGE-8. Three of four replicas each missed a different source, so only one report covers all
@@ -149,7 +178,7 @@ fn a_report_is_not_counted_for_a_source_that_it_missed() {
         of_source.selector.source = Some(source);
         of_source
     });
-    let counted = CountedReports::new(Rules::NEWEST, size(4), distinct, BTreeSet::new());
+    let counted = CountedReports::new(Rules::NEWEST, committee_size(4), distinct, BTreeSet::new());
     let output = counted.values_per_report(&indicators.each_ref()).expect("the reports differ");
     assert_eq!((output.reports.len(), output.one_honest), (1, 2));
 }
@@ -158,11 +187,11 @@ fn a_report_is_not_counted_for_a_source_that_it_missed() {
 fn an_indicator_is_computed_within_each_report() {
     let distribution = |count, sum| SeriesSummary::Distribution {
         count,
-        sum: number(sum),
+        sum: to_quantity(sum),
         samples: 1,
         buckets: Buckets::default(),
     };
-    let rise = |increase| SeriesSummary::Increase { increase: number(increase), samples: 1 };
+    let rise = |increase| SeriesSummary::Increase { increase: to_quantity(increase), samples: 1 };
     let summary = |series: Vec<(&str, SeriesSummary)>| WindowSummary {
         series: series.into_iter().map(|(task, series)| (key("airflow", "queue", task), series)).collect(),
     };
@@ -216,7 +245,7 @@ fn an_indicator_is_computed_within_each_report() {
         assert_eq!(
             IndexedReport::new(Rules::Two, summary, UnconfirmedSources::Nobody)
                 .value(&indicator(statistic, combine), IncreaseMode::InWindow),
-            expected.map(number).map(Interval::point),
+            expected.map(to_quantity).map(Interval::point),
             "{name}"
         );
     }
@@ -295,21 +324,22 @@ fn series_of_different_reports_are_joined_by_key() {
         .iter()
         .map(|summary| ReportGroup { summary, reports: 1, missed: &MissedSamples::Nothing, earlier: None })
         .collect();
-    let merged = CountedReports::new(Rules::NEWEST, size(4), distinct, BTreeSet::new()).all_series();
+    let merged =
+        CountedReports::new(Rules::NEWEST, committee_size(4), distinct, BTreeSet::new()).all_series();
     let medians: BTreeMap<&str, Quantity> = merged
         .iter()
         .map(|(key, statistics)| (key.name.as_str(), statistics[&Statistic::Last].median))
         .collect();
-    assert_eq!(medians, [("a", number(2)), ("b", number(5)), ("c", number(3))].into());
+    assert_eq!(medians, [("a", to_quantity(2)), ("b", to_quantity(5)), ("c", to_quantity(3))].into());
     assert_eq!(merged[&key("airflow", "a", "a")].len(), 4, "a level has four statistics");
 }
 
 /// Generates the committee size, the honest values and up to f wrong values, with at least a quorum in total.
 /// Honest values differ slightly, wrong values are unbounded, and either may be `None` (no samples).
-fn cases() -> impl Strategy<Value = (usize, Vec<Option<i64>>, Vec<Option<i64>>)> {
+fn arbitrary_report_values() -> impl Strategy<Value = (usize, Vec<Option<i64>>, Vec<Option<i64>>)> {
     (4_usize..=7)
         .prop_flat_map(|n| {
-            let (quorum, faults) = (size(n).quorum(), size(n).faults());
+            let (quorum, faults) = (committee_size(n).quorum(), committee_size(n).faults());
             (Just(n), quorum..=n, 0..=faults)
         })
         .prop_flat_map(|(n, counted, wrong)| {
@@ -327,7 +357,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn wrong_reports_cannot_move_a_merged_value_out_of_the_honest_range((n, honest, wrong) in cases()) {
+    fn wrong_reports_cannot_move_a_merged_value_out_of_the_honest_range((n, honest, wrong) in arbitrary_report_values()) {
         let values = [honest.clone(), wrong.clone()].concat();
         let range = honest.iter().flatten();
         let merged = merge(n, &values);
@@ -336,12 +366,12 @@ proptest! {
             let (Some(least), Some(most)) = (least, most) else {
                 return Err(TestCaseError::fail("a value that no honest replica has seen"));
             };
-            let (least, most) = (number(*least), number(*most));
+            let (least, most) = (to_quantity(*least), to_quantity(*most));
             prop_assert!(least <= interval.median && interval.median <= most);
             prop_assert!(interval.low <= interval.median && interval.median <= interval.high);
             // If at most f reports are wrong or missing in total, the whole interval is inside the honest
             // range.
-            if n - values.len() + wrong.len() <= size(n).faults() {
+            if n - values.len() + wrong.len() <= committee_size(n).faults() {
                 prop_assert!(least <= interval.low && interval.high <= most);
             }
         }
@@ -351,13 +381,13 @@ proptest! {
     }
 
     #[test]
-    fn identical_honest_reports_merge_to_exactly_their_value((n, honest, wrong) in cases(), seen in -5_i64..25) {
+    fn identical_honest_reports_merge_to_exactly_their_value((n, honest, wrong) in arbitrary_report_values(), seen in -5_i64..25) {
         let honest = vec![Some(seen); honest.len()];
         let missing = n - honest.len() - wrong.len();
-        let within = missing + wrong.len() <= size(n).faults();
+        let within = missing + wrong.len() <= committee_size(n).faults();
         match merge(n, &[honest, wrong].concat()) {
-            MergeOutcome::Value(interval) if within => prop_assert_eq!(MergeOutcome::Value(interval), value(seen, seen, seen)),
-            MergeOutcome::Value(interval) => prop_assert_eq!(interval.median, number(seen)),
+            MergeOutcome::Value(interval) if within => prop_assert_eq!(MergeOutcome::Value(interval), merged_interval(seen, seen, seen)),
+            MergeOutcome::Value(interval) => prop_assert_eq!(interval.median, to_quantity(seen)),
             // This happens only if more than f reports are missing, wrong or without samples.
             MergeOutcome::NoSamples | MergeOutcome::Unknown => prop_assert!(!within),
         }
@@ -365,7 +395,7 @@ proptest! {
 
     #[test]
     fn the_order_of_reports_does_not_matter(
-        (n, values, shuffled) in cases().prop_flat_map(|(n, honest, wrong)| {
+        (n, values, shuffled) in arbitrary_report_values().prop_flat_map(|(n, honest, wrong)| {
             let values = [honest, wrong].concat();
             (Just(n), Just(values.clone()), Just(values).prop_shuffle())
         })

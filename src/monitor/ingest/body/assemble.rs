@@ -121,7 +121,7 @@ pub(crate) struct Assembler<'a> {
 
 impl<'a> Assembler<'a> {
     /// Creates an assembler for a body of `bytes` bytes.
-    pub(crate) fn for_body(bytes: usize) -> Self {
+    pub(crate) fn for_body_size(bytes: usize) -> Self {
         Self {
             batch: Batch::for_body(bytes),
             attributes: Vec::new(),
@@ -141,7 +141,7 @@ impl<'a> Assembler<'a> {
     /// Creates an assembler for a text body. `had_invalid_utf8` means that invalid UTF-8 was replaced. A
     /// point is then rejected if its name or attributes contain the replacement character.
     pub(crate) fn for_text(bytes: usize, had_invalid_utf8: bool) -> Self {
-        Self { had_invalid_utf8, ..Self::for_body(bytes) }
+        Self { had_invalid_utf8, ..Self::for_body_size(bytes) }
     }
 
     fn was_valid_utf8(&self, text: &str) -> bool {
@@ -295,9 +295,9 @@ impl<'a> Assembler<'a> {
             let Histogram { count, sum, min, max, buckets } = histogram;
             let buckets = buckets.map_err(|_| RefusalReason::BadBuckets)?.with_extremes(count, min, max);
             let buckets = (!buckets.is_empty()).then(|| Arc::new(buckets));
-            Ok(SampleValue::Growth(temporality, Amount { buckets, ..distribution(count, sum)? }))
+            Ok(SampleValue::Growth(temporality, Amount { buckets, ..distribution_amount(count, sum)? }))
         };
-        match (self.try_point(shape.kind, head, measure, false), self.bounds.take()) {
+        match (self.try_add_point(shape.kind, head, measure, false), self.bounds.take()) {
             (Ok(()), Some(bounds)) => {
                 self.batch.push_bounds(bounds);
                 self.has_bounds = true;
@@ -323,8 +323,8 @@ impl<'a> Assembler<'a> {
             Err(reason) => return self.refuse(reason, 1),
         };
         let before = self.batch.savepoint();
-        let taken = self.try_summary(head, levels, || {
-            Ok(SampleValue::Growth(Temporality::Cumulative, distribution(count, Some(sum))?))
+        let taken = self.try_add_summary(head, levels, || {
+            Ok(SampleValue::Growth(Temporality::Cumulative, distribution_amount(count, Some(sum))?))
         });
         if let Err(reason) = taken {
             self.batch.roll_back(before);
@@ -332,17 +332,17 @@ impl<'a> Assembler<'a> {
         }
     }
 
-    fn try_summary(
+    fn try_add_summary(
         &mut self,
         head: PointHeader,
         levels: Vec<(String, SampleValue)>,
         growth: impl FnOnce() -> Result<SampleValue, RefusalReason>,
     ) -> Result<(), RefusalReason> {
-        self.try_point(MetricKind::Summary, head, growth, false)?;
+        self.try_add_point(MetricKind::Summary, head, growth, false)?;
         for (which, measure) in levels {
             self.attributes.retain(|(key, _)| *key != QUANTILE);
             self.add_attribute(QUANTILE, &DecodedAttribute::Text(&which));
-            self.try_point(MetricKind::Gauge, head, || Ok(measure), true)?;
+            self.try_add_point(MetricKind::Gauge, head, || Ok(measure), true)?;
         }
         Ok(())
     }
@@ -353,12 +353,12 @@ impl<'a> Assembler<'a> {
         head: PointHeader,
         measure: impl FnOnce() -> Result<SampleValue, RefusalReason>,
     ) {
-        if let Err(reason) = self.try_point(kind, head, measure, false) {
+        if let Err(reason) = self.try_add_point(kind, head, measure, false) {
             self.refuse(reason, 1);
         }
     }
 
-    fn try_point(
+    fn try_add_point(
         &mut self,
         kind: MetricKind,
         head: PointHeader,
@@ -427,7 +427,7 @@ impl<'a> Assembler<'a> {
 }
 
 /// Converts a distribution's count and sum to an [`Amount`].
-fn distribution(count: u64, sum: Option<f64>) -> Result<Amount, RefusalReason> {
+fn distribution_amount(count: u64, sum: Option<f64>) -> Result<Amount, RefusalReason> {
     if i64::try_from(count).is_err() {
         return Err(RefusalReason::OutOfRange);
     }

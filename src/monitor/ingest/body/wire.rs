@@ -96,7 +96,7 @@ impl<'a> Field<'a> {
             WireValue::Bytes(bytes) => {
                 let mut packed = FieldReader(bytes);
                 while !packed.0.is_empty() {
-                    let number = packed.varint()?;
+                    let number = packed.read_varint()?;
                     if into.len() < most {
                         into.push(number);
                     }
@@ -130,44 +130,44 @@ impl<'a> FieldReader<'a> {
         if self.0.is_empty() {
             return Ok(None);
         }
-        let tag = self.varint()?;
+        let tag = self.read_varint()?;
         let number = u32::try_from(tag >> 3).map_err(|_| ProtobufError::BadTag)?;
         if number == 0 {
             return Err(ProtobufError::BadTag);
         }
         let value = match tag & 7 {
-            0 => WireValue::Varint(self.varint()?),
-            1 => WireValue::Fixed64(u64::from_le_bytes(self.array()?)),
+            0 => WireValue::Varint(self.read_varint()?),
+            1 => WireValue::Fixed64(u64::from_le_bytes(self.read_byte_array()?)),
             2 => {
-                let length = usize::try_from(self.varint()?).map_err(|_| ProtobufError::CutShort)?;
+                let length = usize::try_from(self.read_varint()?).map_err(|_| ProtobufError::CutShort)?;
                 let (bytes, rest) = self.0.split_at_checked(length).ok_or(ProtobufError::CutShort)?;
                 self.0 = rest;
                 WireValue::Bytes(bytes)
             }
-            5 => WireValue::Fixed32(u32::from_le_bytes(self.array()?)),
+            5 => WireValue::Fixed32(u32::from_le_bytes(self.read_byte_array()?)),
             _ => return Err(ProtobufError::BadTag),
         };
         Ok(Some(Field { number, value }))
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], ProtobufError> {
+    fn read_byte_array<const N: usize>(&mut self) -> Result<[u8; N], ProtobufError> {
         let (bytes, rest) = self.0.split_first_chunk().ok_or(ProtobufError::CutShort)?;
         self.0 = rest;
         Ok(*bytes)
     }
 
     #[inline]
-    fn varint(&mut self) -> Result<u64, ProtobufError> {
+    fn read_varint(&mut self) -> Result<u64, ProtobufError> {
         // Nearly all tags and lengths are one byte.
         if let [byte @ 0..=0x7f, rest @ ..] = self.0 {
             self.0 = rest;
             return Ok(u64::from(*byte));
         }
-        self.long_varint()
+        self.read_multibyte_varint()
     }
 
     #[inline(never)]
-    fn long_varint(&mut self) -> Result<u64, ProtobufError> {
+    fn read_multibyte_varint(&mut self) -> Result<u64, ProtobufError> {
         let mut number = 0;
         for (index, byte) in self.0.iter().enumerate().take(10) {
             let bits = u64::from(byte & 0x7f);
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_number_is_read() {
+    fn the_largest_64_bit_varint_is_decoded() {
         let bytes = [0x08, 255, 255, 255, 255, 255, 255, 255, 255, 255, 1];
         let field = FieldReader(&bytes).next().expect("it is valid").expect("there is one");
         assert_eq!(field.varint(), Ok(u64::MAX));

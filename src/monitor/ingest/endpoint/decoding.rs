@@ -91,7 +91,7 @@ impl DecodeQueue {
     }
 
     /// Acquires a queue permit or fails immediately, then waits for a worker.
-    async fn enter(
+    async fn acquire_worker(
         &self,
         by: Option<&AllowedSources>,
     ) -> Result<(QuotaPermit, OwnedSemaphorePermit), DecodeFailure> {
@@ -139,7 +139,7 @@ impl DecoderPool {
         hints: Arc<TypeHints>,
     ) -> Result<Batch, DecodeFailure> {
         let batch = self.decode_in_queue(encoded, by, hints).await?;
-        self.types.learn(by, &batch.metric_types);
+        self.types.record_declared_types(by, &batch.metric_types);
         Ok(batch)
     }
 
@@ -156,7 +156,7 @@ impl DecoderPool {
                 .quota_for(by)
                 .try_acquire(encoded.body.len())
                 .ok_or(DecodeFailure::Overloaded)?;
-            let held = (self.quick.enter(by).await?, bytes);
+            let held = (self.quick.acquire_worker(by).await?, bytes);
             match decode_on_blocking_thread(encoded, context.clone(), QUICK_BYTES, held).await? {
                 (encoded, Err(DecodeError::TooLarge { decompressed: true, .. })) => encoded,
                 (_, decoded) => return decoded.map_err(DecodeFailure::Refused),
@@ -164,7 +164,7 @@ impl DecoderPool {
         } else {
             encoded
         };
-        let held = self.large.enter(by).await?;
+        let held = self.large.acquire_worker(by).await?;
         let (_, decoded) = decode_on_blocking_thread(encoded, context, MAX_DECOMPRESSED_BYTES, held).await?;
         decoded.map_err(DecodeFailure::Refused)
     }

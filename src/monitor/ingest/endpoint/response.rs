@@ -32,7 +32,7 @@ const WARNING_HEADER: &str = "quorate-warning";
 /// all of them.
 const MAX_WARNINGS: usize = 4;
 
-const TEXT: &str = "text/plain; charset=utf-8";
+const PLAIN_TEXT_CONTENT_TYPE: &str = "text/plain; charset=utf-8";
 
 /// The result for a request's points at the time of the response.
 #[derive(Clone, Debug)]
@@ -44,7 +44,7 @@ pub enum IngestProgress {
 }
 
 impl IngestProgress {
-    const fn ingested(&self) -> &IngestOutcome {
+    const fn outcome(&self) -> &IngestOutcome {
         match self {
             Self::Counted(ingested) | Self::Queued(ingested) => ingested,
         }
@@ -56,21 +56,21 @@ impl IngestProgress {
 #[must_use]
 pub fn success(form: BodyFormat, reported: &IngestProgress) -> Response {
     match (form, reported) {
-        (BodyFormat::Otlp(format), _) => otlp_success(format, reported.ingested()),
+        (BodyFormat::Otlp(format), _) => otlp_success(format, reported.outcome()),
         // Prometheus only logs error responses, and then drops the body. That loses nothing here, because no
         // point was accepted.
-        (BodyFormat::RemoteWrite, _) => match reported.ingested().describe_refused_points() {
-            Some(why) if reported.ingested().has_only_naming_errors() => {
+        (BodyFormat::RemoteWrite, _) => match reported.outcome().describe_refused_points() {
+            Some(why) if reported.outcome().has_only_naming_errors() => {
                 refusal(Some(form), StatusCode::BAD_REQUEST, &format!("rejected data points: {why}"))
             }
             Some(_) | None => (
                 StatusCode::NO_CONTENT,
-                warning(reported.ingested()).map(|warning| [(WARNING_HEADER, warning)]),
+                quota_warning(reported.outcome()).map(|warning| [(WARNING_HEADER, warning)]),
                 (),
             )
                 .into_response(),
         },
-        (BodyFormat::Lineage, _) => lineage_success(reported.ingested(), None),
+        (BodyFormat::Lineage, _) => lineage_success(reported.outcome(), None),
         (BodyFormat::Samples, IngestProgress::Counted(ingested)) => samples_success(StatusCode::OK, ingested),
         (BodyFormat::Samples, IngestProgress::Queued(ingested)) => {
             samples_success(StatusCode::ACCEPTED, ingested)
@@ -119,14 +119,14 @@ fn counts_json(ingested: &IngestOutcome) -> serde_json::Value {
     if let Some(why) = ingested.describe_refused_points() {
         body["why"] = why.into();
     }
-    if let Some(warning) = warning(ingested) {
+    if let Some(warning) = quota_warning(ingested) {
         body["warning"] = warning.into();
     }
     body
 }
 
 /// Returns a warning about sources that are over quota, which is sent even if all points were accepted.
-fn warning(ingested: &IngestOutcome) -> Option<String> {
+fn quota_warning(ingested: &IngestOutcome) -> Option<String> {
     let reported: Vec<_> = ingested
         .over_quota
         .iter()
@@ -139,7 +139,7 @@ fn warning(ingested: &IngestOutcome) -> Option<String> {
 fn otlp_success(format: OtlpFormat, ingested: &IngestOutcome) -> Response {
     let rejected: u64 = ingested.rejected.values().sum();
     let refused = ingested.describe_refused_points().map(|why| format!("rejected data points: {why}"));
-    let reported: Vec<String> = refused.into_iter().chain(warning(ingested)).collect();
+    let reported: Vec<String> = refused.into_iter().chain(quota_warning(ingested)).collect();
     // In OTLP, a message with zero rejected points is a warning.
     let partial_success = (!reported.is_empty()).then(|| ExportMetricsPartialSuccess {
         rejected_data_points: i64::try_from(rejected).unwrap_or(i64::MAX),
@@ -205,7 +205,9 @@ pub fn refusal(form: Option<BodyFormat>, status: StatusCode, why: &str) -> Respo
             build_response(status, BodyFormat::Samples.content_type(), body.into_bytes())
         }
         // Prometheus logs the first line of the text.
-        Some(BodyFormat::RemoteWrite) | None => build_response(status, TEXT, format!("{why}\n").into_bytes()),
+        Some(BodyFormat::RemoteWrite) | None => {
+            build_response(status, PLAIN_TEXT_CONTENT_TYPE, format!("{why}\n").into_bytes())
+        }
     }
 }
 

@@ -60,7 +60,7 @@ fn routes(monitor: MonitorHandle) -> (Router, Arc<super::EndpointCounters>) {
     routes_with_timeout(monitor, LONG_TIMEOUT)
 }
 
-fn gauge(times_ms: &[u64]) -> String {
+fn otlp_gauge_body(times_ms: &[u64]) -> String {
     let point = |ms: &u64| {
         let nanos = NOW.plus(Millis::new(*ms)).as_millis() * 1_000_000;
         serde_json::json!({"timeUnixNano": nanos.to_string(), "asInt": ms.to_string()})
@@ -87,7 +87,7 @@ async fn post(
     assert_matches_openapi("POST", path, response).await
 }
 
-async fn text(response: Response<Body>) -> String {
+async fn response_text(response: Response<Body>) -> String {
     let body = response.into_body().collect().await.expect("the body is there").to_bytes();
     String::from_utf8_lossy(&body).into_owned()
 }
@@ -100,10 +100,10 @@ async fn posted_points_appear_in_the_next_closed_window() {
     let monitor = monitor();
     let (router, counters) = routes(monitor.clone());
     for path in ["/v1/metrics", "/"] {
-        let response = post(&router, path, &[JSON], gauge(&[1, 2])).await;
+        let response = post(&router, path, &[JSON], otlp_gauge_body(&[1, 2])).await;
         assert_eq!(response.status(), StatusCode::OK);
         assert_eq!(response.headers()[header::CONTENT_TYPE], "application/json");
-        assert_eq!(text(response).await, "{}");
+        assert_eq!(response_text(response).await, "{}");
     }
     let window = WindowIndex::containing(NOW, WINDOW);
     let closed = monitor.close(window).await.expect("it is open");
@@ -119,10 +119,10 @@ async fn posted_points_appear_in_the_next_closed_window() {
 async fn rejected_points_are_reported_in_the_request_format() {
     let monitor = monitor();
     let (router, _) = routes(monitor.clone());
-    let response = post(&router, "/v1/metrics", &[JSON], gauge(&[1, 60_000])).await;
+    let response = post(&router, "/v1/metrics", &[JSON], otlp_gauge_body(&[1, 60_000])).await;
     assert_eq!(response.status(), StatusCode::OK);
     let reported = r#"{"partialSuccess":{"errorMessage":"rejected data points: 1 future (open_slots of \"unknown_service\": the timestamp is "#;
-    let answer = text(response).await;
+    let answer = response_text(response).await;
     assert!(answer.starts_with(reported) && answer.ends_with(r#""rejectedDataPoints":"1"}}"#), "{answer}");
 
     let file =
@@ -137,7 +137,7 @@ async fn rejected_points_are_reported_in_the_request_format() {
     assert!(matches!(rejected[..], [(RefusalReason::Future, points)] if points > 1), "{rejected:?}");
 
     let response = post(&router, "/v1/metrics", &[PROTOBUF], Body::empty()).await;
-    assert_eq!((response.status(), text(response).await), (StatusCode::OK, String::new()));
+    assert_eq!((response.status(), response_text(response).await), (StatusCode::OK, String::new()));
 }
 
 #[tokio::test]
@@ -157,7 +157,7 @@ async fn an_invalid_metrics_request_is_rejected_with_a_message() {
     for (headers, body, status, word) in table {
         let response = post(&router, "/v1/metrics", headers, body.to_vec()).await;
         assert_eq!(response.status(), status, "{headers:?}");
-        let text = text(response).await;
+        let text = response_text(response).await;
         assert!(text.contains(word), "{headers:?}: {text}");
     }
     assert_eq!(counters.refused(), 7);
@@ -168,7 +168,7 @@ async fn traces_and_logs_are_accepted_and_dropped() {
     let (router, counters) = routes(monitor());
     for path in ["/v1/traces", "/v1/logs"] {
         let response = post(&router, path, &[PROTOBUF], "not looked at").await;
-        assert_eq!((response.status(), text(response).await), (StatusCode::OK, String::new()));
+        assert_eq!((response.status(), response_text(response).await), (StatusCode::OK, String::new()));
     }
     assert_eq!((counters.dropped(), counters.accepted_requests()), (2, 0));
 }
@@ -184,14 +184,14 @@ async fn a_stalled_monitor_causes_429_once_the_queue_is_full_and_then_recovers()
     let (monitor, owner) = task::prepare(Monitor::new(PARAMETERS, NOW), || NOW);
     let (router, counters) = routes_with_timeout(monitor.clone(), Duration::ZERO);
     for n in 0..MAX_QUEUED_BATCHES {
-        let response = post(&router, "/v1/metrics", &[JSON], gauge(&[n as u64])).await;
+        let response = post(&router, "/v1/metrics", &[JSON], otlp_gauge_body(&[n as u64])).await;
         assert_eq!(response.status(), StatusCode::OK, "{n}");
     }
     let queued = monitor.queued();
     for _ in 0..50 {
-        let response = post(&router, "/v1/metrics", &[JSON], gauge(&[1])).await;
+        let response = post(&router, "/v1/metrics", &[JSON], otlp_gauge_body(&[1])).await;
         assert_overloaded(&response);
-        assert!(text(response).await.contains("waiting"));
+        assert!(response_text(response).await.contains("waiting"));
         assert_eq!(monitor.queued(), queued, "a rejected request is not queued");
     }
     assert_eq!(queued.0, MAX_QUEUED_BATCHES);
@@ -202,7 +202,7 @@ async fn a_stalled_monitor_causes_429_once_the_queue_is_full_and_then_recovers()
     assert!(!closed.unseen.is_empty(), "the window is incomplete because requests were rejected");
     assert_eq!(monitor.counters().accepted_points(), MAX_QUEUED_BATCHES as u64);
     assert_eq!(monitor.queued(), (0, 0));
-    let response = post(&router, "/v1/metrics", &[JSON], gauge(&[10_000])).await;
+    let response = post(&router, "/v1/metrics", &[JSON], otlp_gauge_body(&[10_000])).await;
     assert_eq!(response.status(), StatusCode::OK);
     drop((monitor, router));
     owner.await.expect("the task exits when all handles are dropped");
@@ -212,7 +212,7 @@ async fn a_stalled_monitor_causes_429_once_the_queue_is_full_and_then_recovers()
 async fn queued_batches_use_bounded_memory() {
     let (monitor, _owner) = task::prepare(Monitor::new(PARAMETERS, NOW), || NOW);
     let points: Vec<u64> = (0..20_000).collect();
-    let batch = crate::otlp::decode(gauge(&points).as_bytes(), Some("application/json"), None);
+    let batch = crate::otlp::decode(otlp_gauge_body(&points).as_bytes(), Some("application/json"), None);
     let batch = batch.expect("it is a request");
     let mut queued = 0;
     while monitor.queue(batch.clone(), None).is_ok() {
@@ -227,10 +227,10 @@ async fn queued_batches_use_bounded_memory() {
 async fn a_response_reports_decode_rejections_without_waiting_for_the_monitor() {
     let (monitor, _owner) = task::prepare(Monitor::new(PARAMETERS, NOW), || NOW);
     let (router, _) = routes_with_timeout(monitor, Duration::ZERO);
-    let body = gauge(&[1, 2]).replacen("\"asInt\"", "\"asNothing\"", 1);
+    let body = otlp_gauge_body(&[1, 2]).replacen("\"asInt\"", "\"asNothing\"", 1);
     let response = post(&router, "/v1/metrics", &[JSON], body).await;
     assert_eq!(response.status(), StatusCode::OK);
-    let text = text(response).await;
+    let text = response_text(response).await;
     assert!(text.contains("1 no_value"), "{text}");
 }
 
@@ -259,7 +259,7 @@ async fn decompression_bombs_do_not_delay_normal_requests() {
         tokio::task::yield_now().await;
     }
     for n in 0..20 {
-        let response = post(&router, "/v1/metrics", &[JSON], gauge(&[n])).await;
+        let response = post(&router, "/v1/metrics", &[JSON], otlp_gauge_body(&[n])).await;
         assert_eq!(response.status(), StatusCode::OK);
     }
     drop(occupied);
@@ -301,12 +301,12 @@ async fn incoming_bodies_share_a_memory_budget_and_fail_fast_when_it_is_full() {
     while endpoint.body_memory.in_use() < 8 {
         tokio::task::yield_now().await;
     }
-    assert_overloaded(&post(&router, "/v1/metrics", &[JSON], gauge(&[1])).await);
+    assert_overloaded(&post(&router, "/v1/metrics", &[JSON], otlp_gauge_body(&[1])).await);
 
     sender.send(b"{}".to_vec()).expect("the receiver is open");
     drop(sender);
     assert_eq!(slow.await.expect("it is answered").status(), StatusCode::OK);
-    assert_eq!(post(&router, "/v1/metrics", &[JSON], gauge(&[1])).await.status(), StatusCode::OK);
+    assert_eq!(post(&router, "/v1/metrics", &[JSON], otlp_gauge_body(&[1])).await.status(), StatusCode::OK);
     assert_eq!(endpoint.body_memory.in_use(), 0, "all memory permits are released");
 
     // Without `Content-Length`, the size limit is enforced as the bytes arrive.
@@ -319,10 +319,10 @@ async fn incoming_bodies_share_a_memory_budget_and_fail_fast_when_it_is_full() {
 }
 
 /// Returns an OTLP JSON body with one gauge from `service`, with points at the given times.
-fn gauge_from(service: &str, times: &[u64]) -> String {
+fn otlp_gauge_body_for_service(service: &str, times: &[u64]) -> String {
     let service = serde_json::json!({"key": "service.name", "value": {"stringValue": service}});
     let resource = serde_json::json!({"attributes": [service]});
-    let mut body: serde_json::Value = serde_json::from_str(&gauge(times)).expect("it is JSON");
+    let mut body: serde_json::Value = serde_json::from_str(&otlp_gauge_body(times)).expect("it is JSON");
     body["resourceMetrics"][0]["resource"] = resource;
     body.to_string()
 }
@@ -333,14 +333,16 @@ async fn a_token_for_one_source_cannot_post_points_of_another() {
     let sources = [SourceId::new("airflow").expect("a valid name")];
     let (router, counters) = routes(monitor.clone());
     let router = router.layer(axum::Extension(AllowedSources(Arc::new(sources.into()))));
-    let own: serde_json::Value = serde_json::from_str(&gauge_from("airflow", &[1])).expect("it is JSON");
-    let mut both: serde_json::Value = serde_json::from_str(&gauge_from("prefect", &[1])).expect("it is JSON");
+    let own: serde_json::Value =
+        serde_json::from_str(&otlp_gauge_body_for_service("airflow", &[1])).expect("it is JSON");
+    let mut both: serde_json::Value =
+        serde_json::from_str(&otlp_gauge_body_for_service("prefect", &[1])).expect("it is JSON");
     both["resourceMetrics"].as_array_mut().expect("a list").insert(0, own["resourceMetrics"][0].clone());
     let rows = [
         (own.to_string(), StatusCode::OK),
-        (gauge_from("prefect", &[1]), StatusCode::UNPROCESSABLE_ENTITY),
+        (otlp_gauge_body_for_service("prefect", &[1]), StatusCode::UNPROCESSABLE_ENTITY),
         (both.to_string(), StatusCode::UNPROCESSABLE_ENTITY),
-        (gauge(&[1]), StatusCode::UNPROCESSABLE_ENTITY),
+        (otlp_gauge_body(&[1]), StatusCode::UNPROCESSABLE_ENTITY),
     ];
     for (body, expected) in rows {
         let answer = post(&router, "/v1/metrics", &[JSON], body.clone()).await;
@@ -354,9 +356,9 @@ async fn rejected_points_are_counted_per_source() {
     let monitor = monitor();
     let (router, _) = routes(monitor.clone());
     for body in [
-        gauge_from("airflow", &[1, 2, 60_000]),
-        gauge_from("prefect", &[60_000]),
-        gauge_from("no source!", &[1]),
+        otlp_gauge_body_for_service("airflow", &[1, 2, 60_000]),
+        otlp_gauge_body_for_service("prefect", &[60_000]),
+        otlp_gauge_body_for_service("no source!", &[1]),
     ] {
         assert_eq!(post(&router, "/v1/metrics", &[JSON], body).await.status(), StatusCode::OK);
     }
@@ -432,14 +434,14 @@ async fn remote_write_and_plain_samples_are_counted_as_otlp_is() {
     let (router, counters) = routes(monitor.clone());
     let response =
         post(&router, "/api/v1/write", &REMOTE_WRITE, remote_write_body("runs_total", &[3.0, 5.0])).await;
-    assert_eq!((response.status(), text(response).await), (StatusCode::NO_CONTENT, String::new()));
+    assert_eq!((response.status(), response_text(response).await), (StatusCode::NO_CONTENT, String::new()));
     // An invalid point is rejected and counted without failing the request, because a retry would not help.
     let response =
         post(&router, "/api/v1/write", &REMOTE_WRITE, remote_write_body("ratio", &[f64::NAN])).await;
     assert_eq!(response.status(), StatusCode::NO_CONTENT);
     let response = post(&router, "/v1/samples", &[JSON], plain_samples(&[1, 2, 60_000])).await;
     assert_eq!(response.status(), StatusCode::OK);
-    let reported = text(response).await;
+    let reported = response_text(response).await;
     assert!(
         reported.starts_with(r#"{"accepted":2,"rejected":{"future":1},"why":"1 future (depth of "#),
         "{reported}"
@@ -480,7 +482,7 @@ async fn an_invalid_remote_write_or_plain_body_is_rejected_with_a_message() {
     for (path, headers, body, status, word) in table {
         let response = post(&router, path, headers, body.to_vec()).await;
         assert_eq!(response.status(), status, "{path} {word}");
-        let text = text(response).await;
+        let text = response_text(response).await;
         assert!(text.contains(word), "{path}: {text}");
     }
     assert_eq!(counters.refused(), 8);
@@ -497,7 +499,7 @@ async fn all_formats_share_the_queue_and_non_otlp_clients_may_retry_soon() {
     let table: [(&str, &[_], _, _, _); 3] = [
         ("/api/v1/write", &REMOTE_WRITE, remote_write_body("depth", &[1.0]), 503, RETRY_SOON_SECONDS),
         ("/v1/samples", &[JSON], plain_samples(&[1]).into_bytes(), 503, RETRY_SOON_SECONDS),
-        ("/v1/metrics", &[JSON], gauge(&[1]).into_bytes(), 429, RETRY_AFTER_SECONDS),
+        ("/v1/metrics", &[JSON], otlp_gauge_body(&[1]).into_bytes(), 429, RETRY_AFTER_SECONDS),
     ];
     for (path, headers, body, status, seconds) in table {
         let response = post(&router, path, headers, body).await;
@@ -523,7 +525,7 @@ async fn a_burst_of_large_bodies_affects_only_its_own_tenant() {
     };
     let (loud, quiet) = (speaks_for("loud"), speaks_for("quiet"));
     let occupied = endpoint.decoding.occupy_large_body_workers().await;
-    let large = format!("{}{}", gauge_from("loud", &[1]), " ".repeat(decoding::QUICK_BYTES));
+    let large = format!("{}{}", otlp_gauge_body_for_service("loud", &[1]), " ".repeat(decoding::QUICK_BYTES));
     let burst: Vec<_> = (0..=MAX_QUEUED_LARGE_BODIES)
         .map(|_| {
             let (loud, large) = (loud.clone(), large.clone());
@@ -534,7 +536,8 @@ async fn a_burst_of_large_bodies_affects_only_its_own_tenant() {
         tokio::task::yield_now().await;
     }
     let patient = {
-        let large = format!("{}{}", gauge_from("quiet", &[2]), " ".repeat(decoding::QUICK_BYTES));
+        let large =
+            format!("{}{}", otlp_gauge_body_for_service("quiet", &[2]), " ".repeat(decoding::QUICK_BYTES));
         tokio::spawn(async move { post(&quiet, "/v1/metrics", &[JSON], large).await })
     };
     drop(occupied);
@@ -556,7 +559,11 @@ async fn a_burst_of_large_bodies_affects_only_its_own_tenant() {
 async fn a_full_queue_records_a_loss_only_for_the_sources_of_dropped_batches() {
     let (monitor, owner) = task::prepare(Monitor::new(PARAMETERS, NOW), || NOW);
     let batch = |name: &str| {
-        let decoded = crate::otlp::decode(gauge_from(name, &[1]).as_bytes(), Some("application/json"), None);
+        let decoded = crate::otlp::decode(
+            otlp_gauge_body_for_service(name, &[1]).as_bytes(),
+            Some("application/json"),
+            None,
+        );
         decoded.expect("it is a request")
     };
     let client = |name: &str| AllowedSources(Arc::new([SourceId::new(name).expect("a valid name")].into()));
@@ -602,8 +609,20 @@ async fn an_unreadable_body_is_a_loss_for_the_sources_of_its_token_or_client() {
     for (address, token, expected) in rows {
         let monitor = monitor();
         let (router, _) = routes(monitor.clone());
-        post(&from(&router, "10.0.0.1"), "/v1/metrics", &[JSON], gauge_from("airflow", &[1])).await;
-        post(&from(&router, "10.0.0.2"), "/v1/metrics", &[JSON], gauge_from("prefect", &[1])).await;
+        post(
+            &from(&router, "10.0.0.1"),
+            "/v1/metrics",
+            &[JSON],
+            otlp_gauge_body_for_service("airflow", &[1]),
+        )
+        .await;
+        post(
+            &from(&router, "10.0.0.2"),
+            "/v1/metrics",
+            &[JSON],
+            otlp_gauge_body_for_service("prefect", &[1]),
+        )
+        .await;
         let client = token
             .into_iter()
             .fold(from(&router, address), |router, token| router.layer(axum::Extension(token)));
@@ -617,7 +636,7 @@ async fn an_invalid_point_records_a_loss_only_for_sources_that_the_token_permits
     let monitor = monitor();
     let token = AllowedSources(Arc::new([SourceId::new("billing").expect("a valid name")].into()));
     let router = routes(monitor.clone()).0.layer(axum::Extension(token));
-    let without_value = gauge_from("airflow", &[1]).replace("asInt", "other");
+    let without_value = otlp_gauge_body_for_service("airflow", &[1]).replace("asInt", "other");
     assert_eq!(
         post(&router, "/v1/metrics", &[JSON], without_value).await.status(),
         StatusCode::UNPROCESSABLE_ENTITY
@@ -626,21 +645,21 @@ async fn an_invalid_point_records_a_loss_only_for_sources_that_the_token_permits
 }
 
 #[tokio::test]
-async fn a_relayed_source_is_incomplete_until_an_operator_removes_its_relay() {
+async fn a_sources_data_counts_as_incomplete_until_an_operator_removes_its_unresponsive_relay() {
     let relayed = [JSON, (header::HeaderName::from_static(crate::relays::RELAY_HEADER), "a1")];
     for (forgotten, expected) in [("a1", vec![]), ("b2", vec!["airflow"])] {
         let monitor = monitor();
         let (router, _) = routes(monitor.clone());
-        post(&router, "/v1/metrics", &relayed, gauge_from("airflow", &[1])).await;
+        post(&router, "/v1/metrics", &relayed, otlp_gauge_body_for_service("airflow", &[1])).await;
         let response =
             post(&router, "/v1/relays/forget", &[JSON], format!(r#"{{"relay":"{forgotten}"}}"#)).await;
-        assert_eq!(text(response).await.contains("airflow"), expected.is_empty());
+        assert_eq!(response_text(response).await.contains("airflow"), expected.is_empty());
         assert_eq!(incomplete_sources(&monitor).await, expected);
     }
 }
 
 #[tokio::test]
-async fn a_window_that_passed_while_the_process_was_suspended_is_not_silent() {
+async fn a_window_that_passed_while_the_process_was_suspended_counts_as_data_loss_not_as_empty() {
     use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
     static PASSED_MS: AtomicU64 = AtomicU64::new(0);
     let clock = || NOW.plus(Millis::new(PASSED_MS.load(Relaxed)));

@@ -53,17 +53,17 @@ async fn post(monitor: &MonitorHandle, body: &Value, token: Option<AllowedSource
     (head.status, serde_json::from_slice(&body).expect("it is JSON"))
 }
 
-const fn ending_at(second: u64) -> WindowIndex {
+const fn window_ending_at(second: u64) -> WindowIndex {
     WindowIndex::containing(at(second - 1), WINDOW)
 }
 
-fn writers(closed: &WindowResult) -> Option<i64> {
+fn concurrent_writers_gauge(closed: &WindowResult) -> Option<i64> {
     let (_, summary) = closed.summary.series.iter().find(|(key, _)| key.name == "lineage.writers_at_once")?;
     if let SeriesSummary::Level { last, .. } = summary { last.to_i64() } else { None }
 }
 
 #[tokio::test]
-async fn events_count_ten_seconds_after_their_time_and_give_the_same_bytes_in_any_order() {
+async fn lineage_events_are_processed_after_ten_seconds_and_give_the_same_report_in_any_order() {
     let events = [start(1, "a", REBUILD), start(11, "b", REBUILD), end(14, "a"), end(15, "b")];
     let (one, other) = (spawn(Rules::NEWEST), spawn(Rules::NEWEST));
     let summary = json!({"received": 4, "successful": 4, "failed": 0, "retriable": 0, "non_retriable": 0});
@@ -77,9 +77,9 @@ async fn events_count_ten_seconds_after_their_time_and_give_the_same_bytes_in_an
         for index in arriving {
             post(&other, &events[*index], None).await;
         }
-        let closed = one.close(ending_at(second)).await.expect("it is open");
-        assert_eq!(writers(&closed), expected, "at {second} s");
-        assert_eq!(other.close(ending_at(second)).await, Ok(closed));
+        let closed = one.close(window_ending_at(second)).await.expect("it is open");
+        assert_eq!(concurrent_writers_gauge(&closed), expected, "at {second} s");
+        assert_eq!(other.close(window_ending_at(second)).await, Ok(closed));
     }
 }
 
@@ -92,7 +92,7 @@ async fn the_endpoint_reports_rejected_events() {
         (&json!(1), &json!({"no_time": 1, "future": 1}))
     );
     assert_eq!((&reported["status"], &reported["summary"]["failed"]), (&json!("partial_success"), &json!(2)));
-    monitor.close(ending_at(10)).await.expect("it is open");
+    monitor.close(window_ending_at(10)).await.expect("it is open");
     assert_eq!(monitor.counters().sources().by_source[&source()].refused_points(), 2);
 
     let sized = |bytes: usize| start(1, "a", &"x".repeat(bytes - start(1, "a", "").to_string().len()));
@@ -105,7 +105,7 @@ async fn the_endpoint_reports_rejected_events() {
 }
 
 #[tokio::test]
-async fn overload_returns_429_and_marks_only_lineage_partial_until_open_runs_end() {
+async fn overload_returns_429_and_marks_only_lineage_gauges_as_incomplete_until_open_runs_end() {
     let monitor = spawn(Rules::NEWEST);
     post(&monitor, &json!([start(1, "a", REBUILD), end(45, "a")]), None).await;
     // Each event waits on 1 MiB of task names.
@@ -120,9 +120,9 @@ async fn overload_returns_429_and_marks_only_lineage_partial_until_open_runs_end
         assert_eq!(post(&monitor, &events.collect(), None).await.0, status);
     }
     for (second, expected) in [(20, Some(0)), (30, None), (40, None), (50, None), (60, Some(0))] {
-        let mut closed = monitor.close(ending_at(second)).await.expect("it is open");
+        let mut closed = monitor.close(window_ending_at(second)).await.expect("it is open");
         assert_eq!(
-            (writers(&closed), closed.unseen.unheard.remove(&source())),
+            (concurrent_writers_gauge(&closed), closed.unseen.unheard.remove(&source())),
             (expected, expected.is_none())
         );
         assert!(closed.unseen.is_empty());
@@ -145,8 +145,8 @@ fn open_runs_survive_a_restart_and_count_immediately_if_no_event_was_lost() {
             lineage.accept_events(&mut batch, at(second), Rules::NEWEST).map(|it| it.ingested.accepted),
             Some(1)
         );
-        lineage.add_gauges_to_window(&mut monitor, ending_at(second), &origins);
-        writers(&monitor.close(ending_at(second)).expect("it is open"))
+        lineage.add_gauges_to_window(&mut monitor, window_ending_at(second), &origins);
+        concurrent_writers_gauge(&monitor.close(window_ending_at(second)).expect("it is open"))
     };
     let rows = [
         (SavePoint::Stopped, Some(0), Some(2), "the relay buffered events during the restart"),
@@ -167,7 +167,7 @@ fn open_runs_survive_a_restart_and_count_immediately_if_no_event_was_lost() {
 }
 
 #[test]
-fn runs_that_were_saved_under_rules_2_leave_lineage_partial_under_rules_3() {
+fn runs_saved_under_rules_2_leave_lineage_gauges_incomplete_after_an_upgrade_to_rules_3() {
     for (rules, is_partial) in [(Rules::Two, true), (Rules::Three, false)] {
         let (before, origins) = (Lineage::default(), SharedOrigins::default());
         before.use_rules(rules);
@@ -177,14 +177,14 @@ fn runs_that_were_saved_under_rules_2_leave_lineage_partial_under_rules_3() {
             at(2),
             rules,
         );
-        assert!(!before.add_gauges_to_window(&mut monitor(rules), ending_at(20), &origins));
+        assert!(!before.add_gauges_to_window(&mut monitor(rules), window_ending_at(20), &origins));
         let after = Lineage::restore(&before.save(SavePoint::Stopped).expect("there are events"), at(25))
             .expect("the saved state is intact");
         // Simulate a relay confirming delivery for the downtime.
         super::lock(&after.arrivals).last_unavailable_at = None;
         after.use_rules(Rules::Three);
         assert_eq!(
-            after.add_gauges_to_window(&mut monitor(Rules::Three), ending_at(30), &origins),
+            after.add_gauges_to_window(&mut monitor(Rules::Three), window_ending_at(30), &origins),
             is_partial
         );
     }
@@ -215,8 +215,8 @@ async fn a_lost_event_makes_the_series_of_its_data_sets_lower_bounds() {
         post(&monitor, &on("u"), None).await;
         let (answered, response) = post(&monitor, &body, token).await;
         assert!(answered == status && response.to_string().contains(text), "{answered} {response}");
-        monitor.close(ending_at(20)).await.expect("it is open");
-        let closed = monitor.close(ending_at(30)).await.expect("it is open");
+        monitor.close(window_ending_at(20)).await.expect("it is open");
+        let closed = monitor.close(window_ending_at(30)).await.expect("it is open");
         let bounds = closed.summary.series.iter().filter(|(_, summary)| summary.is_awaited());
         let bounds = Vec::from_iter(bounds.filter_map(|(key, _)| match key.attributes.get("dataset") {
             Some(AttributeValue::Text(name)) => Some(name.as_str()),
@@ -227,13 +227,17 @@ async fn a_lost_event_makes_the_series_of_its_data_sets_lower_bounds() {
 }
 
 #[tokio::test]
-async fn a_race_between_later_runs_counts_while_lineage_is_partial() {
+async fn a_race_between_new_runs_is_counted_even_while_earlier_lineage_events_are_missing() {
     let monitor = spawn(Rules::NEWEST);
     post(&monitor, &start(1, "old", REBUILD), None).await;
     post(&monitor, &json!("x".repeat(MAX_BODY_BYTES)), None).await;
     post(&monitor, &json!([start(21, "a", REBUILD), start(31, "b", REBUILD)]), None).await;
     for (second, expected) in [(30, None), (40, None), (50, Some(2))] {
-        let closed = monitor.close(ending_at(second)).await.expect("it is open");
-        assert_eq!((writers(&closed), closed.unseen.unheard.len()), (expected, 1), "at {second} s");
+        let closed = monitor.close(window_ending_at(second)).await.expect("it is open");
+        assert_eq!(
+            (concurrent_writers_gauge(&closed), closed.unseen.unheard.len()),
+            (expected, 1),
+            "at {second} s"
+        );
     }
 }

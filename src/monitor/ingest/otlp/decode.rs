@@ -81,9 +81,9 @@ pub fn decode_within(
     let malformed = |why: String| DecodeError::Malformed { expected: format.describe_expected_body(), why };
     match format {
         OtlpFormat::Protobuf => {
-            let mut assembler = Assembler::for_body(plain.len());
+            let mut assembler = Assembler::for_body_size(plain.len());
             match protobuf::read_request(&plain, &mut assembler) {
-                Ok(true) => finish(assembler, || unknown::find_in_protobuf(&plain)).map_err(malformed),
+                Ok(true) => finish_batch(assembler, || unknown::find_in_protobuf(&plain)).map_err(malformed),
                 Ok(false) => {
                     let why = unknown::find_in_protobuf(&plain);
                     Err(malformed(why.map_or_else(
@@ -98,15 +98,19 @@ pub fn decode_within(
             let text = String::from_utf8_lossy(&plain);
             let request = json::parse(text.as_bytes()).map_err(|error| malformed(error.to_string()))?;
             let mut assembler = Assembler::for_text(text.len(), matches!(text, Cow::Owned(_)));
-            request.read(&mut assembler);
-            finish(assembler, || unknown::find_in_json(json::strip_bom(text.as_bytes()))).map_err(malformed)
+            request.add_to_batch(&mut assembler);
+            finish_batch(assembler, || unknown::find_in_json(json::strip_bom(text.as_bytes())))
+                .map_err(malformed)
         }
     }
 }
 
 /// Returns the assembled batch of data points. If the batch has no valid points, calls `find_unknown` to look
 /// for an unrecognized field in the request that may be the cause, and reports that field to the client.
-fn finish(assembler: Assembler<'_>, find_unknown: impl Fn() -> Option<String>) -> Result<Batch, String> {
+fn finish_batch(
+    assembler: Assembler<'_>,
+    find_unknown: impl Fn() -> Option<String>,
+) -> Result<Batch, String> {
     let mut batch = assembler.finish();
     if batch.is_empty() && batch.refused().is_empty() {
         return find_unknown().map_or(Ok(batch), |field| Err(format!("it has no data points, and {field}")));

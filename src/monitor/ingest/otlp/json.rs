@@ -193,7 +193,7 @@ struct KeyValueList {
 }
 
 impl ExportRequest {
-    pub(super) fn read<'a>(&'a self, into: &mut Assembler<'a>) {
+    pub(super) fn add_to_batch<'a>(&'a self, into: &mut Assembler<'a>) {
         for group in self.resource_metrics.iter().flatten() {
             into.begin_attributes();
             if let Some(resource) = &group.resource {
@@ -201,14 +201,14 @@ impl ExportRequest {
             }
             into.end_resource();
             for scope in group.scope_metrics.iter().flatten() {
-                scope.metrics.iter().flatten().for_each(|metric| metric.read(into));
+                scope.metrics.iter().flatten().for_each(|metric| metric.add_to_batch(into));
             }
         }
     }
 }
 
 impl JsonMetric {
-    fn read<'a>(&'a self, into: &mut Assembler<'a>) {
+    fn add_to_batch<'a>(&'a self, into: &mut Assembler<'a>) {
         into.begin_metric(self.name.as_deref().unwrap_or_default());
         if let Some(data) = &self.gauge {
             data.points().for_each(|point| point.read_number(MetricShape::GAUGE, into));
@@ -280,7 +280,7 @@ impl DataPoint {
     fn read_histogram<'a>(&'a self, shape: MetricShape, into: &mut Assembler<'a>) {
         into.begin_attributes();
         read_attributes(&self.attributes, into);
-        let Some(count) = self.count.or_zero() else {
+        let Some(count) = self.count.to_u64_or_zero() else {
             return into.refuse(RefusalReason::NoValue, 1);
         };
         let buckets = match shape.kind {
@@ -307,7 +307,7 @@ impl DataPoint {
 
     fn exponential_buckets(&self) -> Result<Buckets, BucketsError> {
         let scale = if self.scale == LenientNumber::Absent { Some(0) } else { self.scale.to_i64() };
-        let zero = self.zero_count.or_zero().ok_or(BucketsError::Index)?;
+        let zero = self.zero_count.to_u64_or_zero().ok_or(BucketsError::Index)?;
         let ((below, negative), (above, positive)) = (
             JsonBucketRange::offset_and_counts(self.negative.as_ref())?,
             JsonBucketRange::offset_and_counts(self.positive.as_ref())?,
@@ -331,7 +331,7 @@ impl DataPoint {
             .iter()
             .flatten()
             .map(|one| Some(Quantile { quantile: number(&one.quantile)?, value: number(&one.value)? }));
-        match (self.count.or_zero(), number(&self.sum), quantiles.collect::<Option<Vec<_>>>()) {
+        match (self.count.to_u64_or_zero(), number(&self.sum), quantiles.collect::<Option<Vec<_>>>()) {
             (Some(count), Some(sum), Some(quantiles)) => {
                 into.add_summary(self.header(), count, sum, &quantiles);
             }
@@ -343,7 +343,7 @@ impl DataPoint {
 fn read_attributes<'a>(attributes: &'a NullableList<KeyValue>, into: &mut Assembler<'a>) {
     for attribute in attributes.iter().flatten() {
         let value = match &attribute.value {
-            Some(value) => value.read(),
+            Some(value) => value.to_attribute(),
             None => DecodedAttribute::Other(nested::JSON_NULL.to_owned()),
         };
         into.add_attribute(attribute.key.as_deref().unwrap_or_default(), &value);
@@ -351,7 +351,7 @@ fn read_attributes<'a>(attributes: &'a NullableList<KeyValue>, into: &mut Assemb
 }
 
 impl AnyValue {
-    fn read(&self) -> DecodedAttribute<'_> {
+    fn to_attribute(&self) -> DecodedAttribute<'_> {
         if let Some(text) = &self.string_value {
             DecodedAttribute::Text(text)
         } else if let Some(truth) = self.bool_value {

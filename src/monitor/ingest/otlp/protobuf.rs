@@ -162,8 +162,8 @@ fn read_histogram<'a>(
             7 => bounds.extend(field.fixed64s()?.map(f64::from_bits)),
             9 => read_attribute(field.message()?, into)?,
             10 => head.flags = field.varint()?,
-            11 => min = read_extreme(field),
-            12 => max = read_extreme(field),
+            11 => min = read_min_or_max(field),
+            12 => max = read_min_or_max(field),
             _ => {}
         }
     }
@@ -190,13 +190,13 @@ fn read_exponential_histogram<'a>(
             3 => head.time = field.fixed64()?,
             4 => count = field.fixed64()?,
             5 => sum = Some(field.double()?),
-            6 => scale = zigzag(field.varint()?),
+            6 => scale = decode_zigzag(field.varint()?),
             7 => zero = field.fixed64()?,
             8 => positive.read(field.message()?)?,
             9 => negative.read(field.message()?)?,
             10 => head.flags = field.varint()?,
-            12 => min = read_extreme(field),
-            13 => max = read_extreme(field),
+            12 => min = read_min_or_max(field),
+            13 => max = read_min_or_max(field),
             _ => {}
         }
     }
@@ -211,7 +211,7 @@ fn read_exponential_histogram<'a>(
 }
 
 /// Reads a histogram's `min` or `max`. Both are optional, so anything but a finite double counts as absent.
-fn read_extreme(field: Field<'_>) -> Option<f64> {
+fn read_min_or_max(field: Field<'_>) -> Option<f64> {
     field.double().ok().filter(|number| number.is_finite())
 }
 
@@ -226,7 +226,7 @@ impl ProtobufBucketRange {
     fn read(&mut self, mut message: FieldReader<'_>) -> Result<(), ProtobufError> {
         while let Some(field) = message.next()? {
             match field.number {
-                1 => self.offset = zigzag(field.varint()?),
+                1 => self.offset = decode_zigzag(field.varint()?),
                 2 => field.varints(&mut self.counts, MAX_COUNTS + 1)?,
                 _ => {}
             }
@@ -240,7 +240,7 @@ impl ProtobufBucketRange {
 }
 
 /// Decodes protobuf's ZigZag encoding of signed integers. Clients may send 64 bits where 32 would do.
-const fn zigzag(number: u64) -> i64 {
+const fn decode_zigzag(number: u64) -> i64 {
     (number >> 1).cast_signed() ^ -((number & 1).cast_signed())
 }
 

@@ -18,7 +18,7 @@ use quorate_types::{Quantity, SourceId};
 const PROTOBUF: Option<&str> = Some("application/x-protobuf");
 const JSON: Option<&str> = Some("application/json");
 
-fn metrics(metrics: &serde_json::Value) -> Vec<u8> {
+fn otlp_json_body(metrics: &serde_json::Value) -> Vec<u8> {
     let service = serde_json::json!({"key": "service.name", "value": {"stringValue": "airflow"}});
     let instance = serde_json::json!({"key": "service.instance.id", "value": {"stringValue": "7f"}});
     let lab = serde_json::json!({"key": "deployment", "value": {"stringValue": "lab"}});
@@ -29,7 +29,7 @@ fn metrics(metrics: &serde_json::Value) -> Vec<u8> {
 
 fn single_sum_body(point: &serde_json::Value) -> Vec<u8> {
     let sum = serde_json::json!({"dataPoints": [point], "aggregationTemporality": 2, "isMonotonic": true});
-    metrics(&serde_json::json!([{"name": "runs", "unit": "1", "sum": sum}]))
+    otlp_json_body(&serde_json::json!([{"name": "runs", "unit": "1", "sum": sum}]))
 }
 
 /// Decodes a JSON request both directly and after converting it to protobuf with the reference library.
@@ -103,10 +103,10 @@ fn an_invalid_point_is_rejected_with_a_reason() {
     };
     let gauge = |value: serde_json::Value| {
         let point = serde_json::json!({"timeUnixNano": 9, "asDouble": value});
-        metrics(&serde_json::json!([{"name": "g", "gauge": {"dataPoints": [point]}}]))
+        otlp_json_body(&serde_json::json!([{"name": "g", "gauge": {"dataPoints": [point]}}]))
     };
     let shaped =
-        |kind: &str, data: serde_json::Value| metrics(&serde_json::json!([{"name": "h", kind: data}]));
+        |kind: &str, data: serde_json::Value| otlp_json_body(&serde_json::json!([{"name": "h", kind: data}]));
     let histogram = |point: serde_json::Value| {
         shaped("histogram", serde_json::json!({"dataPoints": [point], "aggregationTemporality": 1}))
     };
@@ -147,7 +147,7 @@ fn an_invalid_point_is_rejected_with_a_reason() {
             RefusalReason::BadBuckets,
         ),
         (
-            metrics(
+            otlp_json_body(
                 &serde_json::json!([{"name": "", "gauge": {"dataPoints": [{"timeUnixNano": 9, "asInt": 1}]}}]),
             ),
             RefusalReason::BadName,
@@ -166,7 +166,7 @@ fn enum_names_and_quoted_numbers_are_accepted() {
     for temporality in ["2".into(), 2.into(), serde_json::json!("AGGREGATION_TEMPORALITY_CUMULATIVE")] {
         let point = serde_json::json!({"timeUnixNano": 9, "count": "2", "sum": 3, "min": null});
         let data = serde_json::json!({"dataPoints": [point], "aggregationTemporality": temporality});
-        let body = metrics(&serde_json::json!([{"name": "h", "exponentialHistogram": data}]));
+        let body = otlp_json_body(&serde_json::json!([{"name": "h", "exponentialHistogram": data}]));
         let amount = Amount::new(Quantity::from_i64(2), Quantity::from_i64(3));
         let batch = decode_valid_body(&body);
         let measures: Vec<_> = batch.points().map(|point| point.sample.measure.clone()).collect();
@@ -253,7 +253,7 @@ fn rewriting_a_body_changes_only_times_and_names() {
     let pool = serde_json::json!({"key": "pool", "value": {"stringValue": "extract"}});
     let size = serde_json::json!({"key": "size", "value": {"intValue": "3"}});
     let point = |start: u64, time: serde_json::Value| serde_json::json!({"attributes": [pool, size], "startTimeUnixNano": start, "timeUnixNano": time, "asInt": 7});
-    let body = metrics(&serde_json::json!([{"name": "open_slots", "unit": "1", "gauge": {
+    let body = otlp_json_body(&serde_json::json!([{"name": "open_slots", "unit": "1", "gauge": {
         "dataPoints": [point(0, 100.into()), point(90, "120".into())],
     }}]));
     let rename = Renamer {
@@ -280,7 +280,7 @@ fn rewriting_a_body_changes_only_times_and_names() {
 
 fn single_point_body(kind: &str, point: &serde_json::Value) -> Vec<u8> {
     let data = serde_json::json!({"dataPoints": [point], "aggregationTemporality": 2});
-    metrics(&serde_json::json!([{"name": "m", kind: data}]))
+    otlp_json_body(&serde_json::json!([{"name": "m", kind: data}]))
 }
 
 #[test]
@@ -409,7 +409,7 @@ fn exemplars_are_ignored() {
         let of = |point: &serde_json::Value| {
             let data =
                 serde_json::json!({"dataPoints": [point], "aggregationTemporality": 2, "isMonotonic": true});
-            decode_both_formats(&metrics(&serde_json::json!([{"name": "m", kind: data}])))
+            decode_both_formats(&otlp_json_body(&serde_json::json!([{"name": "m", kind: data}])))
                 .map(|batch| points(&batch))
         };
         let mut with = point.clone();
@@ -463,7 +463,7 @@ fn points_beyond_the_request_limits_are_rejected_individually() {
 }
 
 /// Returns why a body is refused as malformed.
-fn refusal(body: &[u8], content_type: Option<&str>) -> String {
+fn malformed_body_reason(body: &[u8], content_type: Option<&str>) -> String {
     let result = decode(body, content_type, None);
     let Err(DecodeError::Malformed { why, .. }) = result else {
         panic!("the body is not refused as malformed: {result:?}");
@@ -472,7 +472,7 @@ fn refusal(body: &[u8], content_type: Option<&str>) -> String {
 }
 
 /// Wraps protobuf bytes in length-delimited fields with these numbers, the outermost first.
-fn nest(numbers: &[u32], inner: &[u8]) -> Vec<u8> {
+fn wrap_in_protobuf_fields(numbers: &[u32], inner: &[u8]) -> Vec<u8> {
     numbers.iter().rev().fold(inner.to_vec(), |inner, number| {
         let mut outer = Vec::new();
         prost::encoding::bytes::encode(*number, &inner, &mut outer);
@@ -481,7 +481,7 @@ fn nest(numbers: &[u32], inner: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_json_body_without_points_is_refused_with_its_unknown_key() {
+fn a_json_body_without_points_is_refused_with_an_error_that_names_its_unknown_key() {
     let table = [
         (r#"{"resourceMetric":[]}"#, r#""resourceMetric" at the top level"#, "did you mean resourceMetrics?"),
         (
@@ -502,34 +502,36 @@ fn a_json_body_without_points_is_refused_with_its_unknown_key() {
     ];
     for (body, key, advice) in table {
         let expected = format!("it has no data points, and the key {key} is unknown; {advice}");
-        assert_eq!(refusal(body.as_bytes(), JSON), expected);
+        assert_eq!(malformed_body_reason(body.as_bytes(), JSON), expected);
     }
     let key = format!("a\n\u{1b}{}", "é".repeat(5_000));
-    let why = refusal(&metrics(&serde_json::json!([{key: 1}])), JSON);
+    let why = malformed_body_reason(&otlp_json_body(&serde_json::json!([{key: 1}])), JSON);
     assert!(why.contains(r#""a\n\u{1b}é"#) && why.len() < 500, "{why}");
 }
 
 #[test]
-fn a_protobuf_body_without_points_is_refused_with_its_unknown_field() {
+fn a_protobuf_body_without_points_is_refused_with_an_error_that_names_its_unknown_field() {
     let table: [(&[u32], &str); 3] = [
         (&[2], "field number 2 at the top level"),
         (&[1, 1_000], "field number 1000 in resourceMetrics is"),
         (&[1, 2, 2, 4], "field number 4 in resourceMetrics.scopeMetrics.metrics is"),
     ];
     for (numbers, expected) in table {
-        let why = refusal(&nest(numbers, &[]), PROTOBUF);
+        let why = malformed_body_reason(&wrap_in_protobuf_fields(numbers, &[]), PROTOBUF);
         assert!(why.contains(expected), "{why}");
     }
     // The decoder skips a scope's attributes, so only the search limits their depth.
-    let deep = nest(&[1, 2, 1, 3, 2], &nest(&[5, 1].repeat(5_000), &[]));
+    let deep =
+        wrap_in_protobuf_fields(&[1, 2, 1, 3, 2], &wrap_in_protobuf_fields(&[5, 1].repeat(5_000), &[]));
     assert_eq!(decode(&deep, PROTOBUF, None).map(|batch| batch.len()), Ok(0));
 }
 
 #[test]
-fn a_point_without_a_value_is_refused_with_its_unknown_key() {
+fn a_point_without_a_value_is_refused_with_an_error_that_names_its_unknown_key() {
     let point = serde_json::json!({"timeUnixNano": 9, "as_double": 1});
-    let batch =
-        decode_valid_body(&metrics(&serde_json::json!([{"name": "m", "gauge": {"dataPoints": [point]}}])));
+    let batch = decode_valid_body(&otlp_json_body(
+        &serde_json::json!([{"name": "m", "gauge": {"dataPoints": [point]}}]),
+    ));
     let text = &batch.examples()[&RefusalReason::NoValue].text;
     assert!(text.ends_with("metrics[0].gauge.dataPoints[0] is unknown; did you mean asDouble?"), "{text}");
 }
@@ -537,25 +539,26 @@ fn a_point_without_a_value_is_refused_with_its_unknown_key() {
 #[test]
 fn unknown_fields_beside_points_and_valid_bodies_without_points_are_accepted() {
     let no_points = serde_json::json!([{"name": "m", "unit": "1", "gauge": {"dataPoints": []}}]);
-    for body in [b"{}".to_vec(), metrics(&serde_json::json!([])), metrics(&no_points)] {
+    for body in [b"{}".to_vec(), otlp_json_body(&serde_json::json!([])), otlp_json_body(&no_points)] {
         assert!(decode_valid_body(&body).is_empty());
     }
-    for batch in decode_both_formats(&metrics(&no_points)) {
+    for batch in decode_both_formats(&otlp_json_body(&no_points)) {
         assert!(batch.is_empty());
     }
     let with_extra = |point: serde_json::Value| {
-        metrics(&serde_json::json!([{"name": "m", "extra": 1, "gauge": {"dataPoints": [point]}}]))
+        otlp_json_body(&serde_json::json!([{"name": "m", "extra": 1, "gauge": {"dataPoints": [point]}}]))
     };
     assert_eq!(decode_valid_body(&with_extra(serde_json::json!({"timeUnixNano": 9, "asInt": 1}))).len(), 1);
     let refused = decode_valid_body(&with_extra(serde_json::json!({"asInt": 1})));
     assert_eq!(refused.refused(), &BTreeMap::from([(RefusalReason::NoTime, 1)]));
-    let body = [nest(&[1, 2, 2, 5, 1], &[]), nest(&[1, 1_000], &[])].concat();
+    let body =
+        [wrap_in_protobuf_fields(&[1, 2, 2, 5, 1], &[]), wrap_in_protobuf_fields(&[1, 1_000], &[])].concat();
     assert_eq!(decode(&body, PROTOBUF, None).map(|batch| batch.refused().len()), Ok(1));
 }
 
 fn delta_histogram(kind: &str, point: &serde_json::Value) -> Vec<u8> {
     let data = serde_json::json!({"dataPoints": [point], "aggregationTemporality": 1});
-    metrics(&serde_json::json!([{"name": "m", kind: data}]))
+    otlp_json_body(&serde_json::json!([{"name": "m", kind: data}]))
 }
 
 /// Returns the range of the p90 of the batch's only point, a histogram of four values.
@@ -610,8 +613,11 @@ fn a_malformed_min_or_max_counts_as_absent() {
     // A point with a time, and with fields 11 to 13 as varints instead of doubles.
     let point = [0x19, 9, 0, 0, 0, 0, 0, 0, 0, 0x58, 1, 0x60, 1, 0x68, 1];
     for kind in [9, 10] {
-        let data = [nest(&[1], &point), vec![0x10, 1]].concat();
-        let metric = [nest(&[1], b"m"), nest(&[kind], &data)].concat();
-        assert_eq!(decode(&nest(&[1, 2, 2], &metric), PROTOBUF, None).map(|batch| batch.len()), Ok(1));
+        let data = [wrap_in_protobuf_fields(&[1], &point), vec![0x10, 1]].concat();
+        let metric = [wrap_in_protobuf_fields(&[1], b"m"), wrap_in_protobuf_fields(&[kind], &data)].concat();
+        assert_eq!(
+            decode(&wrap_in_protobuf_fields(&[1, 2, 2], &metric), PROTOBUF, None).map(|batch| batch.len()),
+            Ok(1)
+        );
     }
 }

@@ -15,7 +15,7 @@ use quorate_runtime::config_file::closest_name;
 
 /// The maximum nesting depth to which a request is searched for unknown fields. Attribute values can nest
 /// without limit, and the search is recursive.
-const MAX_STEPS: usize = 32;
+const MAX_SEARCH_DEPTH: usize = 32;
 
 /// The maximum number of characters of a client's key that an error repeats.
 const MAX_KEY_CHARACTERS: usize = 80;
@@ -156,7 +156,7 @@ impl OtlpMessage {
     }
 
     /// Returns the closest valid key as a suggestion, or all valid keys if none is close.
-    fn suggest(self, key: &str) -> String {
+    fn suggest_key(self, key: &str) -> String {
         let keys = || self.fields().iter().map(|(name, ..)| *name);
         match closest_name(key, keys()) {
             Some(near) => format!("did you mean {near}?"),
@@ -187,11 +187,11 @@ impl UnknownFieldSearch {
             .as_ref()
             .is_none_or(|(earlier, _)| message.contains_points() && !earlier.contains_points())
         {
-            self.found = Some((message, describe(&self.location())));
+            self.found = Some((message, describe(&self.describe_location())));
         }
     }
 
-    fn location(&self) -> String {
+    fn describe_location(&self) -> String {
         if self.path.is_empty() {
             return "at the top level".to_owned();
         }
@@ -212,7 +212,7 @@ impl UnknownFieldSearch {
         while let Ok(Some(field)) = fields.next() {
             match message.fields().iter().find(|(_, number, _)| *number == field.number).copied() {
                 Some((_, _, Some(OtlpMessage::Point))) => {}
-                Some((key, _, Some(inner))) if self.path.len() < MAX_STEPS => {
+                Some((key, _, Some(inner))) if self.path.len() < MAX_SEARCH_DEPTH => {
                     self.path.push(FieldPathStep::Key(key));
                     self.walk_protobuf(FieldReader(field.bytes().unwrap_or_default()), inner);
                     self.path.pop();
@@ -237,7 +237,7 @@ impl<'de> DeserializeSeed<'de> for JsonSeed<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
-        if self.search.path.len() < MAX_STEPS {
+        if self.search.path.len() < MAX_SEARCH_DEPTH {
             deserializer.deserialize_any(self)
         } else {
             deserializer.deserialize_ignored_any(IgnoredAny).map(|_| ())
@@ -289,7 +289,7 @@ impl<'de> Visitor<'de> for JsonSeed<'_> {
             if definition.is_none() {
                 search.record(message, |location| {
                     let short: String = key.chars().take(MAX_KEY_CHARACTERS).collect();
-                    format!("the key {short:?} {location} is unknown; {}", message.suggest(&short))
+                    format!("the key {short:?} {location} is unknown; {}", message.suggest_key(&short))
                 });
             }
             if let Some((name, _, Some(inner))) = definition {

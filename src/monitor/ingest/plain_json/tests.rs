@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use std::{collections::BTreeMap, io::Write as _};
 
-use super::{check_type, decode};
+use super::{check_content_type, decode};
 use crate::body::{DecodeError, MAX_DECOMPRESSED_BYTES};
 use quorate_documents::observation::{AttributeValue, SeriesKey};
 use quorate_monitor::{
@@ -11,7 +11,7 @@ use quorate_monitor::{
 };
 use quorate_types::{Quantity, SourceId};
 
-fn read(text: &str) -> Result<Batch, DecodeError> {
+fn decode_text(text: &str) -> Result<Batch, DecodeError> {
     decode(text.as_bytes(), None, MAX_DECOMPRESSED_BYTES)
 }
 
@@ -63,7 +63,7 @@ fn invalid_utf8_rejects_only_its_sample() {
         *batch.refused(),
         BTreeMap::from([(RefusalReason::BadName, 1), (RefusalReason::BadAttribute, 1)])
     );
-    let replaced = read(
+    let replaced = decode_text(
         "{\"source\": \"s\", \"samples\": [{\"name\": \"\u{fffd}\", \"at_ms\": 5, \"value\": 1, \"kind\": \"gauge\"}]}",
     );
     assert_eq!(
@@ -75,7 +75,7 @@ fn invalid_utf8_rejects_only_its_sample() {
 
 #[test]
 fn samples_of_each_kind_become_points() {
-    let batch = read(
+    let batch = decode_text(
         r#"{"source": "nightly-etl", "samples": [
             {"name": "depth", "at_ms": 5, "value": 12.5, "kind": "gauge",
              "attributes": {"queue": "a", "eager": true, "shard": -3}},
@@ -112,7 +112,7 @@ fn samples_of_each_kind_become_points() {
         (key("drift", &[]), sample(MetricKind::Gauge, 0, 9, SampleValue::Level(whole(-4)))),
     ];
     assert_eq!(points(&batch), expected);
-    assert!(read(r#"{"source":"a","samples":[]}"#).expect("it is well-formed").is_empty());
+    assert!(decode_text(r#"{"source":"a","samples":[]}"#).expect("it is well-formed").is_empty());
 }
 
 #[test]
@@ -144,8 +144,8 @@ fn an_invalid_sample_is_rejected_individually_with_a_reason() {
         ),
     ];
     for (wrong, reason) in table {
-        let batch =
-            read(&format!(r#"{{"source":"s","samples":[{wrong},{good}]}}"#)).expect("it is well-formed");
+        let batch = decode_text(&format!(r#"{{"source":"s","samples":[{wrong},{good}]}}"#))
+            .expect("it is well-formed");
         assert_eq!(batch.refused(), &BTreeMap::from([(reason, 1)]), "{wrong}");
         assert_eq!(batch.len(), 1, "the valid sample is accepted");
     }
@@ -155,7 +155,7 @@ fn an_invalid_sample_is_rejected_individually_with_a_reason() {
 fn assert_errors(table: &[(String, &str)]) {
     let different: Vec<(String, &str)> = table
         .iter()
-        .map(|(text, expected)| (read(text).expect_err(expected).to_string(), *expected))
+        .map(|(text, expected)| (decode_text(text).expect_err(expected).to_string(), *expected))
         .filter(|(error, expected)| {
             !error.starts_with("the body is not a list of samples in JSON: line ")
                 || !error.contains(expected)
@@ -185,7 +185,7 @@ fn an_error_in_the_body_reports_its_line_and_column() {
     ]);
     let long = format!(r#"{{"{}": 1}}"#, "x".repeat(10_000));
     assert!(
-        read(&long).expect_err("the field is unknown").to_string().len() < 400,
+        decode_text(&long).expect_err("the field is unknown").to_string().len() < 400,
         "client input is truncated in the error"
     );
 }
@@ -224,7 +224,8 @@ fn an_error_in_a_sample_reports_its_line_and_column() {
 #[test]
 fn a_body_with_too_many_samples_or_members_is_rejected() {
     let colons = ":".repeat(super::MAX_COLONS + 1);
-    let error = read(&format!(r#"{{"source": "{colons}"}}"#)).expect_err("there are too many").to_string();
+    let error =
+        decode_text(&format!(r#"{{"source": "{colons}"}}"#)).expect_err("there are too many").to_string();
     assert!(
         error.ends_with("it has more than 1000000 object members; split it into smaller requests"),
         "{error}"
@@ -242,9 +243,12 @@ fn a_body_with_too_many_samples_or_members_is_rejected() {
 
 #[test]
 fn only_json_is_accepted() {
-    assert_eq!(check_type(Some("application/json; charset=utf-8")), Ok(()));
+    assert_eq!(check_content_type(Some("application/json; charset=utf-8")), Ok(()));
     for refused in [None, Some("text/plain"), Some("application/x-protobuf")] {
-        assert!(matches!(check_type(refused), Err(DecodeError::UnsupportedType { .. })), "{refused:?}");
+        assert!(
+            matches!(check_content_type(refused), Err(DecodeError::UnsupportedType { .. })),
+            "{refused:?}"
+        );
     }
 }
 
@@ -254,14 +258,14 @@ proptest! {
         let body = |at: &str, value: &str| {
             format!(r#"{{"source":"s","samples":[{{"name":"m","at_ms":{at},"value":{value},"kind":"gauge"}}]}}"#)
         };
-        let plain = read(&body(&at.to_string(), &value.to_string())).expect("it is well-formed");
-        let quoted = read(&body(&format!("\"{at}\""), &format!("\"{value}\""))).expect("it is well-formed");
+        let plain = decode_text(&body(&at.to_string(), &value.to_string())).expect("it is well-formed");
+        let quoted = decode_text(&body(&format!("\"{at}\""), &format!("\"{value}\""))).expect("it is well-formed");
         prop_assert_eq!(points(&plain), points(&quoted));
     }
 
     #[test]
     fn arbitrary_text_is_decoded_or_rejected_without_a_panic(text in "[\\PC\\n]{0,200}", at in any::<prop::sample::Index>(), new in any::<u8>()) {
-        prop_assert!(read(&text).is_err() || text.contains("samples"), "accepted text without samples");
+        prop_assert!(decode_text(&text).is_err() || text.contains("samples"), "accepted text without samples");
         let good = br#"{"source":"s","samples":[{"name":"m","at_ms":1,"value":1,"kind":"gauge","attributes":{"a":"b"}}]}"#;
         let mut changed = good.to_vec();
         let at = at.index(changed.len());

@@ -78,7 +78,7 @@ impl TypeHints {
 
     /// Returns whether policies override the type that a metric's name suggests for this job, because they
     /// read it only as the other type (counter or gauge).
-    pub(super) fn overrides_name(&self, job: Option<&str>, name: &str) -> bool {
+    pub(super) fn overrides_type_from_name(&self, job: Option<&str>, name: &str) -> bool {
         self.0.get(name).is_some_and(|readers| {
             let any = readers.any_source;
             let own = readers.by_source.get(job.unwrap_or(UNKNOWN_SERVICE)).copied().unwrap_or_default();

@@ -11,8 +11,8 @@ use quorate_documents::rules::Rules;
 /// and one by Mimir and Cortex.
 pub(super) const REPLICA_LABELS: [&str; 2] = ["prometheus_replica", "__replica__"];
 
-const NAME: &str = "__name__";
-const JOB: &str = "job";
+const NAME_LABEL: &str = "__name__";
+const JOB_LABEL: &str = "job";
 
 /// The protobuf tags of length-delimited fields 1 and 2.
 const FIELD_1_TAG: u8 = 0x0a;
@@ -65,8 +65,8 @@ impl<'a> SeriesLabels<'a> {
     fn add(&mut self, name: &'a str, value: &'a str, rules: Rules) {
         match name {
             _ if value.is_empty() => return,
-            NAME => self.name = value,
-            JOB => self.job = Some(value),
+            NAME_LABEL => self.name = value,
+            JOB_LABEL => self.job = Some(value),
             _ if rules.drops_prometheus_replica_labels() && REPLICA_LABELS.contains(&name) => {} // REMOTE-6
             _ if self.attributes.len() > MAX_ATTRIBUTES => {}
             _ => self.attributes.push((name, value)),

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use prost::Message as _;
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{DecodeContext, MetricTypes, STALE_MARKER_BITS, TypeHints, check_type, decode};
+use super::{DecodeContext, MetricTypes, STALE_MARKER_BITS, TypeHints, check_content_type, decode};
 use crate::{
     body::{DecodeError, MAX_BODY_BYTES, MAX_DECOMPRESSED_BYTES},
     recording,
@@ -99,7 +99,7 @@ fn series(labels: &[(&str, &str)], samples: &[(f64, i64)]) -> reference::TimeSer
     }
 }
 
-fn body(timeseries: Vec<reference::TimeSeries>) -> Vec<u8> {
+fn encode_write_request(timeseries: Vec<reference::TimeSeries>) -> Vec<u8> {
     reference::PrompbWriteRequest { timeseries, metadata: Vec::new() }.encode_to_vec()
 }
 
@@ -122,7 +122,7 @@ fn key(source: &str, name: &str, attributes: &[(&str, &str)]) -> SeriesKey {
     }
 }
 
-fn counter_measure(value: Quantity) -> SampleValue {
+fn counter_sample_value(value: Quantity) -> SampleValue {
     SampleValue::Growth(Temporality::Restarting, Amount::new(value, Quantity::ZERO))
 }
 
@@ -133,7 +133,7 @@ fn sample(kind: MetricKind, millis: u64, measure: SampleValue) -> MetricSample {
 #[test]
 fn labels_and_names_become_source_attributes_and_kinds() {
     let runs = [("__name__", "runs_total"), ("dag", "load"), ("instance", "a:1"), ("job", "etl")];
-    let plain = body(vec![
+    let plain = encode_write_request(vec![
         series(&runs, &[(7.0, 5), (9.5, 6)]),
         series(&[("__name__", "depth"), ("job", "etl"), ("pool", "p")], &[(-2.5, 7)]),
         series(&[("__name__", "depth")], &[(f64::from_bits(STALE_MARKER_BITS), 8)]),
@@ -143,8 +143,8 @@ fn labels_and_names_become_source_attributes_and_kinds() {
     let number = |tenths: i128| Quantity::from_nanos(tenths * 100_000_000);
     let runs = key("etl", "runs_total", &[("dag", "load"), ("instance", "a:1")]);
     let expected = [
-        (runs.clone(), sample(MetricKind::RisingSum, 5, counter_measure(number(70)))),
-        (runs, sample(MetricKind::RisingSum, 6, counter_measure(number(95)))),
+        (runs.clone(), sample(MetricKind::RisingSum, 5, counter_sample_value(number(70)))),
+        (runs, sample(MetricKind::RisingSum, 6, counter_sample_value(number(95)))),
         (
             key("etl", "depth", &[("pool", "p")]),
             sample(MetricKind::Gauge, 7, SampleValue::Level(number(-25))),
@@ -152,7 +152,7 @@ fn labels_and_names_become_source_attributes_and_kinds() {
         (key("unknown_service", "depth", &[]), sample(MetricKind::Gauge, 8, SampleValue::Ended)),
         (
             key("etl", "wait_bucket", &[("le", "+Inf")]),
-            sample(MetricKind::RisingSum, 9, counter_measure(number(30))),
+            sample(MetricKind::RisingSum, 9, counter_sample_value(number(30))),
         ),
     ];
     assert_eq!(points(&batch), expected);
@@ -188,8 +188,8 @@ fn an_invalid_point_is_rejected_individually_with_a_reason() {
         (native, RefusalReason::UnknownKind, 2),
     ];
     for (wrong, reason, refused) in table {
-        let batch =
-            decode_uncompressed(&body(vec![wrong, one("good", &[(1.0, 1)])])).expect("it is well-formed");
+        let batch = decode_uncompressed(&encode_write_request(vec![wrong, one("good", &[(1.0, 1)])]))
+            .expect("it is well-formed");
         assert_eq!(batch.refused(), &BTreeMap::from([(reason, refused)]));
         assert_eq!(points(&batch).len(), 1, "{reason}: the valid series is accepted");
     }
@@ -209,7 +209,7 @@ fn metadata_overrides_the_type_implied_by_the_name() {
         reported(1, "runs_total"),
     ];
     let metadata = reference::PrompbWriteRequest { timeseries: Vec::new(), metadata }.encode_to_vec();
-    let samples = body(vec![
+    let samples = encode_write_request(vec![
         series(&[("__name__", "airflow_ti_finish")], &[(7.0, 1)]),
         series(&[("__name__", "pool_slots_total")], &[(7.0, 1)]),
         series(&[("__name__", "runs_total"), ("prometheus_replica", "b")], &[(7.0, 1)]),
@@ -219,7 +219,7 @@ fn metadata_overrides_the_type_implied_by_the_name() {
         let context = DecodeContext { rules, types: types.declared_by(None), hints: Arc::default() };
         let decoded =
             |plain| decode(&compress_snappy(plain), Some("snappy"), MAX_DECOMPRESSED_BYTES, &context);
-        types.learn(None, &decoded(&metadata).expect("it is well-formed").metric_types);
+        types.record_declared_types(None, &decoded(&metadata).expect("it is well-formed").metric_types);
         let batch = decoded(&samples).expect("it is well-formed");
         points(&batch)
             .into_iter()
@@ -246,7 +246,7 @@ fn selector(source: Option<&str>, name: &str) -> Selector {
     Selector { source, name: name.to_owned(), attributes: Attributes::new() }
 }
 
-fn policy_reading(source: Option<&str>, name: &str, statistic: Statistic) -> Policy {
+fn policy_for_metric(source: Option<&str>, name: &str, statistic: Statistic) -> Policy {
     Policy {
         name: name.to_owned(),
         indicator: Indicator { selector: selector(source, name), statistic, combine: SeriesAggregation::Sum },
@@ -257,7 +257,7 @@ fn policy_reading(source: Option<&str>, name: &str, statistic: Statistic) -> Pol
     }
 }
 
-fn context_with(policies: Vec<Policy>, targets: Vec<Target>) -> DecodeContext {
+fn decode_context_with_policies(policies: Vec<Policy>, targets: Vec<Target>) -> DecodeContext {
     let parameters = Parameters::defaults_for_rules(Rules::NEWEST, Millis::from_secs(10));
     let genesis = Genesis { policies, ..Genesis::new(Rules::NEWEST, parameters, targets, Vec::new()) };
     DecodeContext { hints: Arc::new(TypeHints::from_genesis(&genesis)), ..DecodeContext::default() }
@@ -280,13 +280,13 @@ fn policies_and_targets_decide_the_type_of_a_metric_without_metadata() {
         over: Millis::from_secs(60),
     };
     let policies = vec![
-        policy_reading(Some("temporal"), "backlog_count", Statistic::Last),
-        policy_reading(Some("etl"), "backlog_count", Statistic::Increase),
-        policy_reading(Some("unknown_service"), "open_total", Statistic::Max),
-        policy_reading(None, "runs", Statistic::Increase),
-        policy_reading(Some("etl"), "runs", Statistic::Mean),
-        policy_reading(None, "wait_count", Statistic::P90),
-        Policy { condition: conservation, ..policy_reading(None, "entered", Statistic::Increase) },
+        policy_for_metric(Some("temporal"), "backlog_count", Statistic::Last),
+        policy_for_metric(Some("etl"), "backlog_count", Statistic::Increase),
+        policy_for_metric(Some("unknown_service"), "open_total", Statistic::Max),
+        policy_for_metric(None, "runs", Statistic::Increase),
+        policy_for_metric(Some("etl"), "runs", Statistic::Mean),
+        policy_for_metric(None, "wait_count", Statistic::P90),
+        Policy { condition: conservation, ..policy_for_metric(None, "entered", Statistic::Increase) },
     ];
     let target = Target {
         id: TargetId::new("pool").expect("it is a valid name"),
@@ -299,7 +299,7 @@ fn policies_and_targets_decide_the_type_of_a_metric_without_metadata() {
         labels: TargetLabels::new(),
         mode: PolicyMode::Act,
     };
-    let context = context_with(policies, vec![target]);
+    let context = decode_context_with_policies(policies, vec![target]);
     let table = [
         ("temporal", "backlog_count", false),
         ("etl", "backlog_count", true),
@@ -326,8 +326,11 @@ fn policies_and_targets_decide_the_type_of_a_metric_without_metadata() {
 }
 
 #[test]
-fn a_declared_type_outranks_the_policies() {
-    let context = context_with(vec![policy_reading(None, "runs_total", Statistic::Last)], Vec::new());
+fn a_declared_metric_type_overrides_the_type_that_policies_imply() {
+    let context = decode_context_with_policies(
+        vec![policy_for_metric(None, "runs_total", Statistic::Last)],
+        Vec::new(),
+    );
     let name = ("__name__", "runs_total");
     assert!(!is_counter(&context, &[name], Vec::new()));
 
@@ -337,7 +340,7 @@ fn a_declared_type_outranks_the_policies() {
     assert!(!is_counter(&context, &[name, ("__type__", "unknown")], Vec::new()));
 
     let types = MetricTypes::default();
-    types.learn(None, &[("runs_total".to_owned(), true)]);
+    types.record_declared_types(None, &[("runs_total".to_owned(), true)]);
     let context = DecodeContext { types: types.declared_by(None), ..context };
     assert!(is_counter(&context, &[name], Vec::new()), "earlier metadata that agrees with the name");
     let gauge = [name, ("__type__", "gauge")];
@@ -411,7 +414,7 @@ fn collector_and_vector_requests_give_correct_totals() {
 #[test]
 fn labels_are_validated_as_in_prometheus() {
     let flawed = |labels: &[(&str, &str)]| {
-        body(vec![series(labels, &[(1.0, 1)]), series(&[("__name__", "m")], &[(1.0, 1)])])
+        encode_write_request(vec![series(labels, &[(1.0, 1)]), series(&[("__name__", "m")], &[(1.0, 1)])])
     };
     let own = key("etl", "m", &[("a", "1"), ("b", "2")]);
     let taken = flawed(&[("b", "2"), ("empty", ""), ("job", "etl"), ("__name__", "m"), ("a", "1")]);
@@ -461,8 +464,8 @@ fn the_label_fast_path_matches_the_general_path_for_any_changed_byte() {
 #[test]
 fn a_malformed_body_is_rejected_with_offset_reason_and_expected_format() {
     let good = series(&[("__name__", "m")], &[(1.0, 1)]);
-    let start = body(vec![good.clone()]).len();
-    let cut = body(vec![good.clone()])[..start - 1].to_vec();
+    let start = encode_write_request(vec![good.clone()]).len();
+    let cut = encode_write_request(vec![good.clone()])[..start - 1].to_vec();
     let table = [
         (
             b"\x12\x02\x0a\x00".to_vec(),
@@ -519,7 +522,7 @@ fn invalid_or_oversized_snappy_is_rejected_before_decompression() {
     assert_eq!(refused(&large, 299_999), expected);
     let expected = DecodeError::TooLarge { most: MAX_BODY_BYTES, decompressed: false };
     assert_eq!(refused(&vec![0; MAX_BODY_BYTES + 1], MAX_DECOMPRESSED_BYTES), expected);
-    let good = compress_snappy(&body(vec![series(&[("__name__", "m")], &[(1.0, 1)])]));
+    let good = compress_snappy(&encode_write_request(vec![series(&[("__name__", "m")], &[(1.0, 1)])]));
     for wrong in [&[][..], &[0xff; 6], &good[..good.len() - 1], b"plain text"] {
         let error = refused(wrong, MAX_DECOMPRESSED_BYTES);
         assert!(matches!(error, DecodeError::Compression { encoding: "snappy", .. }), "{error}");
@@ -541,12 +544,12 @@ fn only_remote_write_version_1_is_accepted() {
         "application/x-protobuf;proto=prometheus.WriteRequest",
         "application/x-protobuf; charset=x; proto=\"prometheus.WriteRequest\"",
     ] {
-        assert_eq!(check_type(Some(taken)), Ok(()), "{taken}");
+        assert_eq!(check_content_type(Some(taken)), Ok(()), "{taken}");
     }
     for refused in
         [None, Some("application/json"), Some("application/x-protobuf;proto=io.prometheus.write.v2.Request")]
     {
-        let error = check_type(refused).expect_err("it is refused").to_string();
+        let error = check_content_type(refused).expect_err("it is refused").to_string();
         assert!(error.ends_with("send application/x-protobuf, remote write 1.0"), "{error}");
     }
 }
@@ -581,7 +584,7 @@ fn recorded_prometheus_requests_match_the_scraped_values() {
             (request.path.as_str(), request.notes["version"].as_str()),
             ("/api/v1/write", Some("0.1.0"))
         );
-        check_type(request.content_type.as_deref()).expect("it is of version 1");
+        check_content_type(request.content_type.as_deref()).expect("it is of version 1");
         let encoding = request.content_encoding.as_deref();
         let batch = decode(&request.body, encoding, MAX_DECOMPRESSED_BYTES, &DecodeContext::default());
         for (reason, points) in monitor.ingest(&batch.expect("Prometheus sends valid bodies"), first).rejected
@@ -684,7 +687,7 @@ proptest! {
                     SampleValue::Ended
                 } else {
                     let value = Quantity::from_f64(*value).expect("it is in range");
-                    if only_rises { counter_measure(value) } else { SampleValue::Level(value) }
+                    if only_rises { counter_sample_value(value) } else { SampleValue::Level(value) }
                 };
                 let time = u64::try_from(*time).expect("it is positive").saturating_mul(1_000_000);
                 let sample = MetricSample { kind, start: UnixNanos::ZERO, time: UnixNanos::new(time), measure };
@@ -705,7 +708,7 @@ proptest! {
         let _ = decode(&bytes, Some("snappy"), MAX_DECOMPRESSED_BYTES, &DecodeContext::default());
         let _ = decode_uncompressed(&bytes);
         let labels = [("__name__", "m_total"), ("dag", "load"), ("job", "etl")];
-        let mut plain = body(vec![series(&labels, &[(1.0, 5)]); 2]);
+        let mut plain = encode_write_request(vec![series(&labels, &[(1.0, 5)]); 2]);
         let at = at.index(plain.len());
         let old = std::mem::replace(&mut plain[at], new);
         match decode_uncompressed(&plain) {

@@ -71,7 +71,7 @@ impl MetricTypes {
     }
 
     /// Stores a client's metadata: for each metric name, whether it is a counter.
-    pub(crate) fn learn(&self, client: Option<&AllowedSources>, declared: &[(String, bool)]) {
+    pub(crate) fn record_declared_types(&self, client: Option<&AllowedSources>, declared: &[(String, bool)]) {
         if declared.is_empty() {
             return;
         }
@@ -107,13 +107,13 @@ mod tests {
             AllowedSources(std::sync::Arc::new([SourceId::new("etl").expect("a valid name")].into()));
         let rises = |client, name| types.declared_by(client).is_counter(name, false);
         assert!(!rises(None, "runs") && rises(None, "open_total"));
-        types.learn(None, &[("runs".to_owned(), true), ("open_total".to_owned(), false)]);
+        types.record_declared_types(None, &[("runs".to_owned(), true), ("open_total".to_owned(), false)]);
         assert!(rises(None, "runs") && !rises(None, "open_total"));
         assert!(!rises(Some(&client), "runs"), "another tenant's metadata does not apply");
-        types.learn(None, &[("runs".to_owned(), false)]);
+        types.record_declared_types(None, &[("runs".to_owned(), false)]);
         assert!(!rises(None, "runs"));
         let many: Vec<_> = (0..=MAX_NAMES).map(|n| (format!("m{n}"), true)).collect();
-        types.learn(None, &many);
+        types.record_declared_types(None, &many);
         assert_eq!(types.declared_by(None).exceptions.len(), MAX_NAMES);
     }
 
@@ -121,8 +121,8 @@ mod tests {
     fn ordinary_metrics_do_not_displace_exceptions() {
         let types = MetricTypes::default();
         let many: Vec<_> = (0..=MAX_NAMES).map(|n| (format!("m{n}"), false)).collect();
-        types.learn(None, &many);
-        types.learn(None, &[("runs".to_owned(), true)]);
+        types.record_declared_types(None, &many);
+        types.record_declared_types(None, &[("runs".to_owned(), true)]);
         assert_eq!(types.declared_by(None).confirmed.len(), MAX_NAMES);
         assert!(types.declared_by(None).is_counter("runs", false));
     }

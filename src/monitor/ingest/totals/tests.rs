@@ -49,12 +49,12 @@ fn recordings_match_independently_computed_totals() {
                 .iter()
                 .find(|line| line["name"] == key.name && line["attributes"] == attributes)
                 .unwrap_or_else(|| panic!("{} {attributes} is not expected in {recorded}", key.name));
-            assert_adds_up(line, *kind, summary, totals.rises.get(key));
+            assert_totals_match(line, *kind, summary, totals.rises.get(key));
         }
     }
 }
 
-fn assert_adds_up(
+fn assert_totals_match(
     line: &serde_json::Value,
     kind: MetricKind,
     summary: &SeriesSummary,

@@ -6,7 +6,7 @@ use quorate_documents::policy::ForEach;
 
 /// Returns a genesis with four pools and one policy each. `own` has each policy's limit on changing targets
 /// and `cluster` has the cluster's, in thousandths.
-fn pools(own: [Option<u32>; 4], cluster: u32) -> Genesis {
+fn genesis_with_four_pools(own: [Option<u32>; 4], cluster: u32) -> Genesis {
     let names = ["p0", "p1", "p2", "p3"];
     let mut genesis = genesis(
         names.map(|name| target(name, POOL)).to_vec(),
@@ -38,7 +38,7 @@ fn no_more_targets_change_at_once_than_policy_and_cluster_allow() {
         ("never more than the cluster's", [Some(1000), Some(1000), None, None], 250, &[], &[0]),
     ];
     for (what, own, cluster, changing, expected) in rows {
-        let genesis = pools(own, cluster);
+        let genesis = genesis_with_four_pools(own, cluster);
         let mut snapshot = snapshot(&genesis);
         for (index, state) in snapshot.targets.values_mut().enumerate() {
             state.changing_until = changing.contains(&index).then_some(NOW);
@@ -77,7 +77,7 @@ fn a_notification_neither_waits_for_nor_blocks_other_targets() {
 
 #[test]
 fn the_checker_enforces_the_blast_radius_except_for_rollbacks() {
-    let genesis = pools([None; 4], 500);
+    let genesis = genesis_with_four_pools([None; 4], 500);
     let quiet = snapshot(&genesis);
     let found = [finding("p0", Symptom::Threshold)];
     let planned = plan(&quiet, &found);
@@ -93,7 +93,7 @@ fn the_checker_enforces_the_blast_radius_except_for_rollbacks() {
     assert_eq!(check(made, &busy(2), &found), Err(vec![PlanViolation::BlastRadius]));
     let mut failed = busy(3);
     let state = failed.targets.get_mut(&id("p0")).expect("it is there");
-    state.failed = Some(FailedPlan { policy: made.policy, made: slots(3), back: slots(2) });
+    state.failed = Some(FailedPlan { policy: made.policy, made: slots_state(3), back: slots_state(2) });
     let planned = plan(&failed, &[]);
     assert_eq!(planned.plans.len(), 1, "{:?}", planned.report);
 }

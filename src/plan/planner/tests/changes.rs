@@ -7,19 +7,35 @@ use super::*;
 #[test]
 fn slots_stay_within_the_bounds_and_the_largest_step() {
     let rows = [
-        (3, ActionKind::AddSlots(3), fired_decision(slots(3), slots(6), None)),
-        (8, ActionKind::AddSlots(3), fired_decision(slots(8), slots(10), Some(ChangeLimit::Bounds))),
-        (3, ActionKind::AddSlots(5), fired_decision(slots(3), slots(7), Some(ChangeLimit::TargetStep))),
-        (3, ActionKind::AddSlots(-5), fired_decision(slots(3), slots(2), Some(ChangeLimit::Bounds))),
+        (3, ActionKind::AddSlots(3), fired_decision(slots_state(3), slots_state(6), None)),
+        (
+            8,
+            ActionKind::AddSlots(3),
+            fired_decision(slots_state(8), slots_state(10), Some(ChangeLimit::Bounds)),
+        ),
+        (
+            3,
+            ActionKind::AddSlots(5),
+            fired_decision(slots_state(3), slots_state(7), Some(ChangeLimit::TargetStep)),
+        ),
+        (
+            3,
+            ActionKind::AddSlots(-5),
+            fired_decision(slots_state(3), slots_state(2), Some(ChangeLimit::Bounds)),
+        ),
         (
             9,
             ActionKind::AddSlots(i32::MIN),
-            fired_decision(slots(9), slots(5), Some(ChangeLimit::TargetStep)),
+            fired_decision(slots_state(9), slots_state(5), Some(ChangeLimit::TargetStep)),
         ),
         (10, ActionKind::AddSlots(3), held_decision(HoldReason::Noop)),
         (3, ActionKind::SetSlots(3), held_decision(HoldReason::Noop)),
-        (3, ActionKind::SetSlots(5), fired_decision(slots(3), slots(5), None)),
-        (3, ActionKind::SetSlots(9), fired_decision(slots(3), slots(7), Some(ChangeLimit::TargetStep))),
+        (3, ActionKind::SetSlots(5), fired_decision(slots_state(3), slots_state(5), None)),
+        (
+            3,
+            ActionKind::SetSlots(9),
+            fired_decision(slots_state(3), slots_state(7), Some(ChangeLimit::TargetStep)),
+        ),
         (10, ActionKind::SetSlots(u32::MAX), held_decision(HoldReason::Noop)),
         (11, ActionKind::AddSlots(-3), held_decision(HoldReason::OutOfBounds)),
         (1, ActionKind::AddSlots(3), held_decision(HoldReason::OutOfBounds)),
@@ -29,7 +45,7 @@ fn slots_stay_within_the_bounds_and_the_largest_step() {
     for (present, change, expected) in rows {
         let genesis = genesis(vec![target("pool", POOL)], vec![policy("backlog", "pool", change)]);
         let mut snapshot = snapshot(&genesis);
-        with_targets_in_state(slots(present))(&mut snapshot);
+        with_targets_in_state(slots_state(present))(&mut snapshot);
         let planned = plan(&snapshot, &[finding("backlog", Symptom::Threshold)]);
         assert_eq!(decisions(planned), [expected], "{present} slots, {change:?}");
     }
@@ -40,19 +56,19 @@ fn slots_stay_within_the_bounds_and_the_largest_step() {
 #[test]
 fn a_pool_is_scaled_only_to_the_nearest_end_of_the_capacity_interval() {
     let rows = [
-        (3, (5, 8), fired_decision(slots(3), slots(5), None)),
+        (3, (5, 8), fired_decision(slots_state(3), slots_state(5), None)),
         (6, (5, 8), held_decision(HoldReason::Noop)),
         (8, (5, 8), held_decision(HoldReason::Noop)),
-        (9, (5, 8), fired_decision(slots(9), slots(8), None)),
-        (3, (9, 9), fired_decision(slots(3), slots(7), Some(ChangeLimit::TargetStep))),
-        (9, (0, 1), fired_decision(slots(9), slots(5), Some(ChangeLimit::TargetStep))),
-        (4, (0, 0), fired_decision(slots(4), slots(2), Some(ChangeLimit::Bounds))),
+        (9, (5, 8), fired_decision(slots_state(9), slots_state(8), None)),
+        (3, (9, 9), fired_decision(slots_state(3), slots_state(7), Some(ChangeLimit::TargetStep))),
+        (9, (0, 1), fired_decision(slots_state(9), slots_state(5), Some(ChangeLimit::TargetStep))),
+        (4, (0, 0), fired_decision(slots_state(4), slots_state(2), Some(ChangeLimit::Bounds))),
         (10, (1_000_000, 1_000_000), held_decision(HoldReason::Noop)),
     ];
     for (present, (low, high), expected) in rows {
         let genesis = genesis(vec![target("pool", POOL)], vec![policy("load", "pool", ActionKind::Scale)]);
         let mut snapshot = snapshot(&genesis);
-        with_targets_in_state(slots(present))(&mut snapshot);
+        with_targets_in_state(slots_state(present))(&mut snapshot);
         let [low, high] = [low, high].map(Quantity::from_i64);
         let observed = Some(Interval { low, median: low, high });
         let asked = Finding { observed, ..finding("load", Symptom::Capacity) };
@@ -71,7 +87,7 @@ fn a_switch_is_paused_and_resumed() {
         (paused, ActionKind::Resume, fired_decision(paused, running, None)),
         (running, ActionKind::Resume, held_decision(HoldReason::Noop)),
         (running, ActionKind::AddSlots(1), held_decision(HoldReason::WrongKind)),
-        (slots(1), ActionKind::Pause, held_decision(HoldReason::WrongKind)),
+        (slots_state(1), ActionKind::Pause, held_decision(HoldReason::WrongKind)),
     ];
     for (present, change, expected) in rows {
         let genesis = genesis(vec![target("pool", SWITCH)], vec![policy("backlog", "pool", change)]);
@@ -84,7 +100,7 @@ fn a_switch_is_paused_and_resumed() {
 
 /// The number target has bounds of 2 to 10 and a maximum step of 4.
 #[test]
-fn a_number_keeps_to_its_bounds_steps_and_controls_like_slots() {
+fn a_number_target_obeys_the_same_bounds_steps_and_controls_as_a_pool() {
     let number = |value| DesiredState::Number { value };
     let acting = PolicyControls::ACTING;
     let up_per_hour = |most| DirectionLimits { slots_per_hour: Some(most), ..DirectionLimits::OPEN };
@@ -217,7 +233,7 @@ fn cooldowns_are_extended_by_jitter_derived_from_the_newest_plan() {
         let logged_at = NOW.minus(Millis::from_secs(secs));
         for state in snapshot.targets.values_mut() {
             state.newest_plan = testing::plan_digest_with_jitter(&id("pool"), parts);
-            state.recent_plans = vec![recent_plan(logged_at, by, (slots(3), slots(3)))];
+            state.recent_plans = vec![recent_plan(logged_at, by, (slots_state(3), slots_state(3)))];
         }
         let until = logged_at.plus(Millis::new(until_ms));
         let rests = if by == "other" {
@@ -229,7 +245,11 @@ fn cooldowns_are_extended_by_jitter_derived_from_the_newest_plan() {
         assert_eq!(decisions(plan(&snapshot, &findings)), [held_decision(rests)], "{parts} parts, {by}");
         snapshot.now = until;
         let planned = plan(&snapshot, &findings);
-        assert_eq!(decisions(planned), [fired_decision(slots(3), slots(6), None)], "{parts} parts, {by}");
+        assert_eq!(
+            decisions(planned),
+            [fired_decision(slots_state(3), slots_state(6), None)],
+            "{parts} parts, {by}"
+        );
     }
 }
 
@@ -244,7 +264,7 @@ fn a_retry_covers_the_period_from_the_last_retry_until_now() {
         (recent, ActionKind::Retry, fired_decision(recent, retried(ago(100), NOW), None)),
         (old, ActionKind::Retry, fired_decision(old, retried(ago(600), NOW), None)),
         (never, ActionKind::Pause, held_decision(HoldReason::WrongKind)),
-        (slots(1), ActionKind::Retry, held_decision(HoldReason::WrongKind)),
+        (slots_state(1), ActionKind::Retry, held_decision(HoldReason::WrongKind)),
     ];
     for (present, change, expected) in rows {
         let genesis = genesis(vec![target("pool", TASKS)], vec![policy("failures", "pool", change)]);
@@ -263,7 +283,7 @@ type OutstandingRetryCase =
 /// Each row has a finding remembered from 30 s ago, the target's state, and the expected plan. A retry covers
 /// at most the last 600 s.
 #[test]
-fn a_remembered_failure_triggers_a_retry_until_one_has_covered_it() {
+fn an_earlier_task_failure_triggers_a_retry_plan_until_it_has_been_retried() {
     let genesis = genesis(vec![target("pool", TASKS)], vec![policy("failures", "pool", ActionKind::Retry)]);
     let length = genesis.parameters.window;
     let now = |windows: u64| WindowIndex::new(180 + windows).close(length).plus(Millis::from_secs(3));

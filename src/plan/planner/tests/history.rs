@@ -9,7 +9,7 @@ fn with_earlier_pool_plans(plans: EarlierPoolPlans) -> SnapshotMutation {
     Box::new(move |snapshot| {
         let now = snapshot.now;
         let logged = |(secs, by, from, to): &(u64, &str, u32, u32)| {
-            recent_plan(now.minus(Millis::from_secs(*secs)), by, (slots(*from), slots(*to)))
+            recent_plan(now.minus(Millis::from_secs(*secs)), by, (slots_state(*from), slots_state(*to)))
         };
         for target in snapshot.targets.values_mut() {
             target.recent_plans = plans.iter().map(logged).collect();
@@ -28,6 +28,7 @@ fn a_policys_changes_in_the_last_hour_limit_its_next_plan() {
     let up = |slots| PolicyControls { up: per_hour(slots), ..acting };
     let down = |slots| PolicyControls { down: per_hour(slots), ..acting };
     let add = ActionKind::AddSlots;
+    let fired_to = |slots| fired_decision(slots_state(3), slots_state(slots), None);
     let own: EarlierPoolPlans = &[(3_000, "backlog", 1, 3), (600, "backlog", 4, 3)];
     let others: EarlierPoolPlans = &[(3_000, "other", 1, 3)];
     // Each row has the requested change from 3 slots (bounds 2 to 10, maximum step 4), the controls, the
@@ -38,10 +39,10 @@ fn a_policys_changes_in_the_last_hour_limit_its_next_plan() {
             add(3),
             up(3),
             own,
-            fired_decision(slots(3), slots(4), Some(ChangeLimit::SlotsPerHour)),
+            fired_decision(slots_state(3), slots_state(4), Some(ChangeLimit::SlotsPerHour)),
         ),
         ("up budget", add(3), up(2), own, held_decision(SlotsPerHour { until: Some(until(3_000, 3_600)) })),
-        ("down has a separate budget", add(-1), up(1), own, fired_decision(slots(3), slots(2), None)),
+        ("down has a separate budget", add(-1), up(1), own, fired_to(2)),
         (
             "down budget",
             add(-1),
@@ -49,7 +50,7 @@ fn a_policys_changes_in_the_last_hour_limit_its_next_plan() {
             own,
             held_decision(SlotsPerHour { until: Some(until(600, 3_600)) }),
         ),
-        ("others do not count", add(3), up(3), others, fired_decision(slots(3), slots(6), None)),
+        ("others do not count", add(3), up(3), others, fired_to(6)),
         (
             "after a move up",
             add(-1),
@@ -57,20 +58,8 @@ fn a_policys_changes_in_the_last_hour_limit_its_next_plan() {
             others,
             held_decision(Reversal { until: until(3_000, 3_500) }),
         ),
-        (
-            "long after",
-            add(-1),
-            PolicyControls { down: after(3_000), ..acting },
-            others,
-            fired_decision(slots(3), slots(2), None),
-        ),
-        (
-            "the same way",
-            add(1),
-            PolicyControls { up: after(3_500), ..acting },
-            others,
-            fired_decision(slots(3), slots(4), None),
-        ),
+        ("long after", add(-1), PolicyControls { down: after(3_000), ..acting }, others, fired_to(2)),
+        ("the same way", add(1), PolicyControls { up: after(3_500), ..acting }, others, fired_to(4)),
         (
             "hourly plan limit reached",
             add(1),
@@ -83,16 +72,16 @@ fn a_policys_changes_in_the_last_hour_limit_its_next_plan() {
             add(1),
             PolicyControls { plans_per_hour: Some(3), ..acting },
             own,
-            fired_decision(slots(3), slots(4), None),
+            fired_to(4),
         ),
     ];
     for (what, change, controls, plans, expected) in rows {
-        assert_eq!(decide_after(change, controls, plans), [expected], "{what}");
+        assert_eq!(decide_after_earlier_plans(change, controls, plans), [expected], "{what}");
     }
 }
 
 /// Returns the backlog policy's decision for its symptom, at 3 slots and after these earlier plans.
-fn decide_after(
+fn decide_after_earlier_plans(
     change: ActionKind,
     controls: PolicyControls,
     plans: EarlierPoolPlans,
@@ -110,13 +99,13 @@ fn a_change_within_the_dead_band_of_its_direction_is_not_made() {
     let held = || held_decision(HoldReason::DeadBand { slots: 2 });
     let rows = [
         (ActionKind::AddSlots(1), with_dead_band(2), held()),
-        (ActionKind::AddSlots(1), up_is_open, fired_decision(slots(3), slots(4), None)),
-        (ActionKind::AddSlots(2), with_dead_band(2), fired_decision(slots(3), slots(5), None)),
+        (ActionKind::AddSlots(1), up_is_open, fired_decision(slots_state(3), slots_state(4), None)),
+        (ActionKind::AddSlots(2), with_dead_band(2), fired_decision(slots_state(3), slots_state(5), None)),
         (ActionKind::SetSlots(2), with_dead_band(2), held()),
         (ActionKind::SetSlots(2), up_is_open, held()),
     ];
     for (change, controls, expected) in rows {
-        assert_eq!(decide_after(change, controls, &[]), [expected], "{change:?}");
+        assert_eq!(decide_after_earlier_plans(change, controls, &[]), [expected], "{change:?}");
     }
 }
 
@@ -137,7 +126,7 @@ fn a_failing_policy_doubles_its_cooldown_each_time_and_is_then_suspended() {
     // Each row has the consecutive failures and the policy's decision 500 s after its last plan. Its cooldown
     // is 300 s.
     let rows = [
-        (0, fired_decision(slots(3), slots(6), None)),
+        (0, fired_decision(slots_state(3), slots_state(6), None)),
         (1, held_decision(HoldReason::BackedOff { times: 1, until: until(600) })),
         (2, held_decision(HoldReason::BackedOff { times: 2, until: until(1_200) })),
         (3, held_decision(HoldReason::BackedOff { times: 3, until: until(2_400) })),
@@ -162,16 +151,18 @@ fn of_two_policies_for_one_target_the_one_that_helps_is_tried_first() {
     let genesis = genesis(vec![target("pool", POOL)], policies);
     let findings = ["first", "second"].map(|name| finding(name, Symptom::Threshold));
     let taken = |by: &str, wanted, because| {
-        held_decision(HoldReason::TargetTaken { by: by.to_owned(), wanted: slots(wanted), because })
+        held_decision(HoldReason::TargetTaken { by: by.to_owned(), wanted: slots_state(wanted), because })
     };
     let mut snapshot = snapshot(&genesis);
-    let expected = [fired_decision(slots(3), slots(4), None), taken("first", 5, Precedence::StandsFirst)];
+    let expected =
+        [fired_decision(slots_state(3), slots_state(4), None), taken("first", 5, Precedence::StandsFirst)];
     assert_eq!(decisions(plan(&snapshot, &findings)), expected);
     with_consecutive_failures("first", 1)(&mut snapshot);
-    let expected = [taken("second", 4, Precedence::FailedLess), fired_decision(slots(3), slots(5), None)];
+    let expected =
+        [taken("second", 4, Precedence::FailedLess), fired_decision(slots_state(3), slots_state(5), None)];
     assert_eq!(decisions(plan(&snapshot, &findings)), expected, "PLAN-16");
-    mark_plan_as_failed(slots(3), slots(2))(&mut snapshot);
-    let back = PolicyDecision::TookBack { target: id("pool"), from: slots(3), to: slots(2) };
+    mark_plan_as_failed(slots_state(3), slots_state(2))(&mut snapshot);
+    let back = PolicyDecision::TookBack { target: id("pool"), from: slots_state(3), to: slots_state(2) };
     let expected = [back, taken("first", 5, Precedence::TakesBack)];
     assert_eq!(decisions(plan(&snapshot, &findings)), expected, "PLAN-15 and PLAN-16");
 }
@@ -191,7 +182,10 @@ fn a_plan_that_awaits_evaluation_blocks_only_its_own_policy() {
     let planned = plan(&snapshot, &findings);
     assert_eq!(
         decisions(planned),
-        [held_decision(HoldReason::Judging { by: NOW }), fired_decision(slots(3), slots(5), None)]
+        [
+            held_decision(HoldReason::Judging { by: NOW }),
+            fired_decision(slots_state(3), slots_state(5), None)
+        ]
     );
 }
 
@@ -202,15 +196,16 @@ fn a_plan_that_made_things_worse_is_rolled_back_immediately() {
     let mut snapshot = snapshot(&genesis);
     with_earlier_plans(&[(10, "backlog")])(&mut snapshot);
     with_consecutive_failures("backlog", 1)(&mut snapshot);
-    mark_plan_as_failed(slots(3), slots(2))(&mut snapshot);
+    mark_plan_as_failed(slots_state(3), slots_state(2))(&mut snapshot);
     // The rollback does not depend on whether the symptom persists, or on cooldowns and budgets.
     for findings in [vec![], vec![finding("backlog", Symptom::Threshold)]] {
         let planned = plan(&snapshot, &findings);
         let [back] = &planned.plans[..] else { panic!("one plan: {:?}", planned.report) };
-        assert_eq!((back.preconditions.state, back.desired), (slots(3), slots(2)));
+        assert_eq!((back.preconditions.state, back.desired), (slots_state(3), slots_state(2)));
         assert_eq!((back.reason, back.on_stale), (PlanReason::Rollback, OnStale::Hold));
         assert_eq!(check(back, &snapshot, &findings), Ok(()));
-        let took_back = PolicyDecision::TookBack { target: id("pool"), from: slots(3), to: slots(2) };
+        let took_back =
+            PolicyDecision::TookBack { target: id("pool"), from: slots_state(3), to: slots_state(2) };
         assert_eq!(decisions(planned), [took_back]);
     }
     // There is no rollback if something else changed the target, if operators stopped it, or if the window is
@@ -225,8 +220,8 @@ fn a_plan_that_made_things_worse_is_rolled_back_immediately() {
         assert!(planned.plans.is_empty());
         decisions(planned).remove(0)
     };
-    assert!(resting(&planned(&|snapshot| with_targets_in_state(slots(4))(snapshot))));
-    assert!(resting(&planned(&|snapshot| mark_plan_as_failed(slots(3), slots(3))(snapshot))));
+    assert!(resting(&planned(&|snapshot| with_targets_in_state(slots_state(4))(snapshot))));
+    assert!(resting(&planned(&|snapshot| mark_plan_as_failed(slots_state(3), slots_state(3))(snapshot))));
     let unconfirmed = planned(&|snapshot| snapshot.finality = Finality::Unconfirmed);
     assert_eq!(unconfirmed, held_decision(HoldReason::Unconfirmed));
     let by = vec!["ana".to_owned()];
@@ -239,7 +234,7 @@ fn a_plan_that_made_things_worse_is_rolled_back_immediately() {
     let kept = planned(&|snapshot| {
         let policy = Digest::of_value(&keeping.policies[0]);
         for target in snapshot.targets.values_mut() {
-            target.failed = Some(FailedPlan { policy, made: slots(3), back: slots(2) });
+            target.failed = Some(FailedPlan { policy, made: slots_state(3), back: slots_state(2) });
         }
     });
     assert!(resting(&kept), "{kept:?}: the policy of that plan is not in force");
@@ -250,7 +245,7 @@ fn a_policy_can_opt_out_of_rollbacks_and_a_retry_is_never_rolled_back() {
     let mut keeping = backlog_genesis();
     keeping.policies[0].action.as_mut().expect("it acts").controls.if_worse = IfWorse::Keep;
     let mut seen = snapshot(&keeping);
-    mark_plan_as_failed(slots(3), slots(2))(&mut seen);
+    mark_plan_as_failed(slots_state(3), slots_state(2))(&mut seen);
     assert_eq!(plan(&seen, &[]).plans, []);
     let retries = genesis(vec![target("pool", TASKS)], vec![policy("failures", "pool", ActionKind::Retry)]);
     let mut seen = snapshot(&retries);

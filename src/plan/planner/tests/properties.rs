@@ -80,8 +80,8 @@ fn any_kind() -> impl Strategy<Value = TargetKind> {
 
 fn any_state() -> impl Strategy<Value = DesiredState> {
     prop_oneof![
-        4 => (0u32..14).prop_map(slots),
-        1 => Just(slots(u32::MAX)),
+        4 => (0u32..14).prop_map(slots_state),
+        1 => Just(slots_state(u32::MAX)),
         1 => Just(DesiredState::Paused {}),
         1 => Just(DesiredState::Running {}),
         2 => (0u32..14).prop_map(|value| DesiredState::Number { value }),
@@ -126,7 +126,7 @@ prop_compose! {
         let mut genesis = genesis(targets.collect(), policies.collect());
         let source = |number: u8| SourceId::new(format!("s{number}")).expect("a valid name");
         // The first two sources belong to different owners, and the third has no owner.
-        genesis.sources = (0..2).map(|number| BoundSource { id: source(number), owner: owner(number) }).collect();
+        genesis.sources = (0..2).map(|number| BoundSource { id: source(number), owner: owner_name(number) }).collect();
         for (policy, number) in genesis.policies.iter_mut().zip([0, 1, 0, 2]) {
             policy.indicator.selector.source = Some(source(number));
         }
@@ -144,7 +144,7 @@ fn any_earlier_plan() -> impl Strategy<Value = AnyPlan> {
     (0u64..5_000, 0usize..4, any_state(), any_state())
 }
 
-fn any_record() -> impl Strategy<Value = (usize, u32, DesiredState)> {
+fn any_policy_failure_record() -> impl Strategy<Value = (usize, u32, DesiredState)> {
     (0usize..5, prop_oneof![3 => Just(0), 1 => 0u32..6], any_state())
 }
 
@@ -152,7 +152,7 @@ prop_compose! {
     fn any_cycle()(
         genesis in any_genesis(),
         states in proptest::collection::vec(
-            (any_state(), 0u64..60, proptest::collection::vec(any_earlier_plan(), 0..5), any_record()), 2),
+            (any_state(), 0u64..60, proptest::collection::vec(any_earlier_plan(), 0..5), any_policy_failure_record()), 2),
         findings in proptest::collection::vec((0usize..5, 0u8..8, prop::bool::weighted(0.9)), 0..8),
         is_confirmed in prop::bool::weighted(0.9),
         now in prop_oneof![9 => Just(NOW.as_millis()), 1 => Just(u64::MAX), 1 => 0u64..1000],
@@ -161,7 +161,12 @@ prop_compose! {
     }
 }
 
-fn build<'a>(genesis: &'a Genesis, states: &[AnyTarget], is_confirmed: bool, now: u64) -> Snapshot<'a> {
+fn build_snapshot<'a>(
+    genesis: &'a Genesis,
+    states: &[AnyTarget],
+    is_confirmed: bool,
+    now: u64,
+) -> Snapshot<'a> {
     let mut snapshot = snapshot(genesis);
     snapshot.now = UnixMillis::new(now);
     snapshot.epoch = Epoch::new(1);
@@ -197,7 +202,7 @@ fn build<'a>(genesis: &'a Genesis, states: &[AnyTarget], is_confirmed: bool, now
     snapshot
 }
 
-fn findings_of(drawn: &[AnyFinding]) -> Vec<Finding> {
+fn build_findings(drawn: &[AnyFinding]) -> Vec<Finding> {
     let finding = |(policy, symptom, is_now): &AnyFinding| {
         let symptom = [
             Symptom::Threshold,
@@ -258,7 +263,7 @@ fn make_valid(mut genesis: Genesis) -> Genesis {
 }
 
 /// Returns whether the failed plan could have been made by its policy.
-fn was_possible(failed: &FailedPlan, target: &Target, genesis: &Genesis) -> bool {
+fn policy_could_have_made_plan(failed: &FailedPlan, target: &Target, genesis: &Genesis) -> bool {
     let policy = genesis.policies.iter().find(|policy| Digest::of_value(*policy) == failed.policy);
     let Some(action) = policy.and_then(|policy| policy.action.as_ref()) else { return false };
     let acts =
@@ -295,11 +300,11 @@ proptest! {
             }
             state.1 = state.1.min(41);
         }
-        let mut snapshot = build(&genesis, &states, is_confirmed, NOW.as_millis());
+        let mut snapshot = build_snapshot(&genesis, &states, is_confirmed, NOW.as_millis());
         for (target, state) in genesis.targets.iter().zip(snapshot.targets.values_mut()) {
-            state.failed = state.failed.take().filter(|failed| was_possible(failed, target, &genesis));
+            state.failed = state.failed.take().filter(|failed| policy_could_have_made_plan(failed, target, &genesis));
         }
-        let planned = plan(&snapshot, &findings_of(&findings));
+        let planned = plan(&snapshot, &build_findings(&findings));
         for line in &planned.report.policies {
             let is_refused = matches!(line.decision, PolicyDecision::Held { why: HoldReason::Rejected { .. } });
             prop_assert!(!is_refused, "{:?}", line);
@@ -311,8 +316,8 @@ proptest! {
     fn every_plan_passes_the_checker_and_every_policy_is_in_the_report(
         (genesis, states, findings, is_confirmed, now) in any_cycle(),
     ) {
-        let snapshot = build(&genesis, &states, is_confirmed, now);
-        let findings = findings_of(&findings);
+        let snapshot = build_snapshot(&genesis, &states, is_confirmed, now);
+        let findings = build_findings(&findings);
         let planned = plan(&snapshot, &findings);
         for plan in &planned.plans {
             prop_assert_eq!(check(plan, &snapshot, &findings), Ok(()));

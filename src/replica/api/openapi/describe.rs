@@ -11,8 +11,10 @@ use serde_json::{Map, Value, json};
 use quorate_api::tokens::scopes_for;
 
 /// The authentication errors that every token-protected path can return.
-pub(super) const AUTH_ERRORS: [(u16, &str); 2] =
-    [(401, "The token is missing, unknown or expired"), (403, "The token lacks the scope that this operation requires")];
+pub(super) const AUTH_ERRORS: [(u16, &str); 2] = [
+    (401, "The token is missing, unknown or expired"),
+    (403, "The token lacks the scope that this operation requires"),
+];
 
 /// A builder for the OpenAPI document.
 pub(crate) struct OpenApiBuilder {
@@ -26,7 +28,7 @@ pub(crate) struct OperationBuilder<'a> {
     value: &'a mut Value,
 }
 
-fn settings(contract: Contract) -> SchemaSettings {
+fn schema_settings(contract: Contract) -> SchemaSettings {
     SchemaSettings::draft2020_12().with(|settings| {
         settings.definitions_path = "/components/schemas".into();
         settings.meta_schema = None;
@@ -36,7 +38,7 @@ fn settings(contract: Contract) -> SchemaSettings {
 
 impl OpenApiBuilder {
     pub(crate) fn new() -> Self {
-        Self { schemas: settings(Contract::Serialize).into_generator(), paths: Map::new() }
+        Self { schemas: schema_settings(Contract::Serialize).into_generator(), paths: Map::new() }
     }
 
     pub(crate) fn get(&mut self, path: &str, summary: &str) -> OperationBuilder<'_> {
@@ -102,7 +104,7 @@ impl OperationBuilder<'_> {
 
     /// Adds the fields of `T` as query parameters.
     pub(crate) fn query<T: JsonSchema>(mut self) -> Self {
-        let mut settings = settings(Contract::Deserialize);
+        let mut settings = schema_settings(Contract::Deserialize);
         settings.inline_subschemas = true;
         let schema = settings.into_generator().into_root_schema_for::<T>().to_value();
         let required = schema["required"].as_array().cloned().unwrap_or_default();

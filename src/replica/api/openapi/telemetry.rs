@@ -63,7 +63,8 @@ pub(super) fn describe(document: &mut OpenApiBuilder) {
             (413, "The body is too large"),
             (503, "The ingest queue is full"),
         ]);
-    let mut forget = document.post(FORGET_PATH, "Stop waiting for telemetry from a relay that was permanently shut down");
+    let mut forget =
+        document.post(FORGET_PATH, "Stop waiting for telemetry from a relay that was permanently shut down");
     let (body, answer) = (forget.schema::<ForgetRelay>(), forget.schema::<ForgetRelayResponse>());
     forget
         .request_body(&json!({"application/json": {"schema": body}}))
@@ -153,9 +154,11 @@ fn describe_lineage(operation: OperationBuilder<'_>) {
         json!({"application/json": {"schema": {"type": ["object", "array"], "items": {"type": "object"}}}});
     let [malformed, slow, large, ..] = metrics_errors(429);
     let foreign = (422, "The token is not authorized for the source `lineage`, or the cluster runs rules 1");
-    let full =
-        (429, "The ingest queue is full. No `Retry-After` is sent, because an OpenLineage client would wait \
-             that long and delay the workflow task that it runs in");
+    let full = (
+        429,
+        "The ingest queue is full. No `Retry-After` is sent, because an OpenLineage client would wait \
+             that long and delay the workflow task that it runs in",
+    );
     let error = json!({"application/json": {"schema": {"$ref": "#/components/schemas/Error"}}});
     let (mut taken, count) = (ingest_counts_content(), json!({"type": "integer", "minimum": 0}));
     let fields = &mut taken["application/json"]["schema"]["properties"];

@@ -70,7 +70,7 @@ fn the_committed_document_matches_the_routes_and_their_types() {
 }
 
 /// Builds a router with all routes of a replica.
-fn replica() -> Router {
+fn replica_router() -> Router {
     let (_, feed) = watch::channel(Arc::new(Feed::new(verified_root(), [])));
     let (agents, _) = api_with_feed(feed);
     let genesis = agents.in_force.borrow().genesis.clone();
@@ -90,7 +90,7 @@ fn replica() -> Router {
 
 /// Returns every path that a router serves. Parses its `Debug` output, because axum has no API for listing
 /// routes.
-fn paths(router: &Router) -> BTreeSet<String> {
+fn served_paths(router: &Router) -> BTreeSet<String> {
     let shown = format!("{router:?}");
     let routes =
         shown.split("RouteId(").map(|route| route.trim_start_matches(|digit: char| digit.is_ascii_digit()));
@@ -101,9 +101,9 @@ fn paths(router: &Router) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn every_route_is_described_and_every_described_one_is_served() {
-    let router = replica();
+    let router = replica_router();
     let mut served = BTreeSet::new();
-    for path in paths(&router) {
+    for path in served_paths(&router) {
         // No route accepts PATCH, so the `Allow` header of the response lists the supported methods.
         let uri = path.replace(['{', '}'], "");
         let request = Request::patch(uri).body(Body::empty()).expect("a valid request");
@@ -132,7 +132,7 @@ async fn every_route_has_its_scopes_listed_and_readers_may_see_conduct() {
         routes::scopes,
         tokens::{TokenScope, scopes_for},
     };
-    for path in paths(&replica()) {
+    for path in served_paths(&replica_router()) {
         assert!(
             scopes(&path).is_some() || scopes_for(&path) == [TokenScope::Ingest],
             "{path} is not in quorate_api::routes"

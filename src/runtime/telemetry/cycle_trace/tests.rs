@@ -17,7 +17,7 @@ use crate::telemetry::export;
 use quorate_types::{CycleNumber, Digest, UnixMillis};
 
 /// Starts a collector on loopback, and returns its address and a channel of the decoded requests.
-async fn collector() -> (String, mpsc::Receiver<ExportTraceServiceRequest>) {
+async fn start_collector() -> (String, mpsc::Receiver<ExportTraceServiceRequest>) {
     async fn receive_export(
         State(requests): State<mpsc::Sender<ExportTraceServiceRequest>>,
         body: Bytes,
@@ -39,7 +39,7 @@ async fn collector() -> (String, mpsc::Receiver<ExportTraceServiceRequest>) {
 }
 
 /// Returns every span received, with the name of the process that sent it.
-fn spans(requests: &mut mpsc::Receiver<ExportTraceServiceRequest>) -> Vec<(String, Span)> {
+fn received_spans(requests: &mut mpsc::Receiver<ExportTraceServiceRequest>) -> Vec<(String, Span)> {
     let mut found = Vec::new();
     while let Ok(request) = requests.try_recv() {
         for group in request.resource_spans {
@@ -66,13 +66,13 @@ fn stage(name: &'static str, from_ms: u64, to_ms: u64) -> CycleStage {
 
 #[tokio::test]
 async fn all_processes_share_one_trace_per_cycle_with_no_orphan_spans() {
-    let (address, mut requests) = collector().await;
+    let (address, mut requests) = start_collector().await;
     let (cluster, cycle) = (Digest::of(b"cluster"), CycleNumber::new(7));
     for instance in ["r0", "r1", "r2", "agent-pool"] {
         let exporter = export::start(&address, instance).expect("the address is valid");
         let tracer = CycleTracer::new(Some(exporter.clone()));
         let top = stage("cycle", 1_000, 1_400)
-            .with("quorate.window", 12_i64)
+            .with_attribute("quorate.window", 12_i64)
             .with_child(stage("analyze", 1_100, 1_110).with_child(stage("threshold", 1_101, 1_102)))
             .with_child(stage("certify", 1_110, 1_400).with_failure("no quorum"));
         tracer.record(cluster, cycle, top);
@@ -81,7 +81,7 @@ async fn all_processes_share_one_trace_per_cycle_with_no_orphan_spans() {
         exporter.shutdown().await;
     }
 
-    let spans = spans(&mut requests);
+    let spans = received_spans(&mut requests);
     assert_eq!(spans.len(), 4 * 6);
     let mut traces: BTreeMap<Vec<u8>, Vec<&(String, Span)>> = BTreeMap::new();
     for span in &spans {
@@ -102,12 +102,13 @@ async fn all_processes_share_one_trace_per_cycle_with_no_orphan_spans() {
 
 #[tokio::test]
 async fn a_span_keeps_its_times_attributes_and_failure() {
-    let (address, mut requests) = collector().await;
+    let (address, mut requests) = start_collector().await;
     let exporter = export::start(&address, "r0").expect("the address is valid");
-    let stage = stage("certify", 1_110, 1_400).with("quorate.signers", 3_i64).with_failure("no quorum");
+    let stage =
+        stage("certify", 1_110, 1_400).with_attribute("quorate.signers", 3_i64).with_failure("no quorum");
     CycleTracer::new(Some(exporter.clone())).record(Digest::ZERO, CycleNumber::new(1), stage);
     exporter.shutdown().await;
-    let spans = spans(&mut requests);
+    let spans = received_spans(&mut requests);
     let [(_, span)] = spans.as_slice() else { panic!("one span, not {spans:?}") };
     assert_eq!((span.start_time_unix_nano, span.end_time_unix_nano), (1_110_000_000, 1_400_000_000));
     assert_eq!(span.attributes[0].key, "quorate.signers");
@@ -132,7 +133,7 @@ fn a_stage_never_ends_before_it_starts() {
 #[tokio::test]
 async fn a_failing_collector_is_marked_down_and_does_not_block_recording() {
     // The collector responds with 404 on this path.
-    let (address, _requests) = collector().await;
+    let (address, _requests) = start_collector().await;
     let exporter = export::start(&format!("{address}/missing"), "r0").expect("the address is valid");
     let tracer = CycleTracer::new(Some(exporter.clone()));
     assert!(!exporter.circuit_breaker().is_down());

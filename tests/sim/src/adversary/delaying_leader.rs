@@ -23,7 +23,7 @@ impl DelayingLeader {
 }
 
 impl ByzantineBehaviour for DelayingLeader {
-    fn holds_ms(&mut self, words: &WirePayload) -> u64 {
+    fn send_delay_ms(&mut self, words: &WirePayload) -> u64 {
         match words {
             WirePayload::Consensus(
                 Message::Proposal(_) | Message::Pbft(PbftMessage::PrePrepare(_) | PbftMessage::NewView(_)),

@@ -51,7 +51,7 @@ impl ByzantineBehaviour for DoubleVoter {
         }
     }
 
-    fn adds(&mut self) -> Vec<AddressedPayload> {
+    fn take_extra_messages(&mut self) -> Vec<AddressedPayload> {
         std::mem::take(&mut self.extra)
     }
 }

@@ -51,11 +51,11 @@ impl ByzantineBehaviour for DrippingSyncPeer {
         false
     }
 
-    fn commits(&mut self, committed: CommittedBlock) {
+    fn on_commit(&mut self, committed: CommittedBlock) {
         self.archive.insert(committed.block.height(), committed);
     }
 
-    fn adds(&mut self) -> Vec<AddressedPayload> {
+    fn take_extra_messages(&mut self) -> Vec<AddressedPayload> {
         std::mem::take(&mut self.extra)
     }
 }

@@ -154,7 +154,7 @@ impl ByzantineBehaviour for FalseAccuser {
         true
     }
 
-    fn adds(&mut self) -> Vec<AddressedPayload> {
+    fn take_extra_messages(&mut self) -> Vec<AddressedPayload> {
         std::mem::take(&mut self.extra)
     }
 }

@@ -72,7 +72,7 @@ impl ByzantineBehaviour for Flooder {
         {
             self.newest = self.newest.max(vote.view);
         }
-        if self.memory.may_add(&mut self.stream, FLOODS_PER_MILLE) {
+        if self.memory.should_send_extra(&mut self.stream, FLOODS_PER_MILLE) {
             for _ in 0..MESSAGES_PER_FLOOD {
                 let message = self.message();
                 self.extra.push((from, message.into()));
@@ -81,7 +81,7 @@ impl ByzantineBehaviour for Flooder {
         true
     }
 
-    fn adds(&mut self) -> Vec<AddressedPayload> {
+    fn take_extra_messages(&mut self) -> Vec<AddressedPayload> {
         std::mem::take(&mut self.extra)
     }
 }

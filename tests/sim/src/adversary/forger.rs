@@ -198,7 +198,7 @@ fn with_larger_s(signature: Signature) -> Signature {
 impl ByzantineBehaviour for Forger {
     fn on_receive(&mut self, _from: ReplicaIndex, message: &Message) -> bool {
         self.memory.record(message);
-        if self.memory.may_add(&mut self.stream, FORGERIES_PER_MILLE)
+        if self.memory.should_send_extra(&mut self.stream, FORGERIES_PER_MILLE)
             && let Some(message) = self.forge_message()
         {
             self.extra.extend(self.signer.address_to_all_peers(message));
@@ -206,7 +206,7 @@ impl ByzantineBehaviour for Forger {
         true
     }
 
-    fn adds(&mut self) -> Vec<AddressedPayload> {
+    fn take_extra_messages(&mut self) -> Vec<AddressedPayload> {
         std::mem::take(&mut self.extra)
     }
 }

@@ -73,7 +73,7 @@ impl ByzantineBehaviour for ImpatientReplica {
         if matches!(message, Message::Vote(_) | Message::Timeout(_)) { Vec::new() } else { vec![message] }
     }
 
-    fn adds(&mut self) -> Vec<AddressedPayload> {
+    fn take_extra_messages(&mut self) -> Vec<AddressedPayload> {
         std::mem::take(&mut self.extra)
     }
 }

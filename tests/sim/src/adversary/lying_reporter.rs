@@ -148,7 +148,7 @@ impl ByzantineBehaviour for LyingReporter {
         self.extra.extend(self.signer.address_to_all_peers(false_one));
     }
 
-    fn adds(&mut self) -> Vec<AddressedPayload> {
+    fn take_extra_messages(&mut self) -> Vec<AddressedPayload> {
         std::mem::take(&mut self.extra)
     }
 }

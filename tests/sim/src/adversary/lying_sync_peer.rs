@@ -135,7 +135,7 @@ impl LyingSyncPeer {
 
     /// Falsely replies that the requested data has been pruned. The reply may refer to the previous request
     /// instead of this one.
-    fn reply_gone(&mut self, from: ReplicaIndex, asked: CatchUpRequest) {
+    fn reply_pruned(&mut self, from: ReplicaIndex, asked: CatchUpRequest) {
         let before = self.previous_request.replace(asked).filter(|_| self.stream.chance(300));
         if let Some(checkpoint) = self.checkpoint() {
             let gone = GoneResponse { asked: before.unwrap_or(asked), checkpoint };
@@ -147,7 +147,7 @@ impl LyingSyncPeer {
     fn broadcast_conflicting_checkpoint(&mut self, checkpoint: &Checkpoint) {
         let other = Checkpoint { state: false_state().id(), ..*checkpoint };
         let vote = self.signer.checkpoint(other);
-        if self.memory.may_add(&mut self.stream, 200) {
+        if self.memory.should_send_extra(&mut self.stream, 200) {
             self.extra.extend(self.signer.address_to_all_peers(Message::CheckpointVote(vote)));
         }
     }
@@ -177,7 +177,7 @@ impl LyingSyncPeer {
     fn answer_chunk_request(&mut self, from: ReplicaIndex, request: &ChunkRequest) {
         match self.stream.below(4) {
             0 => {}
-            1 => self.reply_gone(from, CatchUpRequest::Chunks(*request)),
+            1 => self.reply_pruned(from, CatchUpRequest::Chunks(*request)),
             many => {
                 for _ in 0..many {
                     let lie = self.false_chunks(request);
@@ -204,7 +204,7 @@ impl ByzantineBehaviour for LyingSyncPeer {
             self.answer_chunk_request(from, request);
         }
         let Message::BlockRequest(request) = message else {
-            if self.memory.may_add(&mut self.stream, 20)
+            if self.memory.should_send_extra(&mut self.stream, 20)
                 && let Some(truth) = self.last_honest_response.clone()
             {
                 self.extra.push((from, Message::BlockResponse(truth).into()));
@@ -214,7 +214,7 @@ impl ByzantineBehaviour for LyingSyncPeer {
         match self.stream.below(5) {
             0 => false,
             2 if !self.checkpoints.is_empty() => {
-                self.reply_gone(from, CatchUpRequest::Blocks(*request));
+                self.reply_pruned(from, CatchUpRequest::Blocks(*request));
                 false
             }
             1 => {
@@ -226,8 +226,8 @@ impl ByzantineBehaviour for LyingSyncPeer {
         }
     }
 
-    fn commits(&mut self, committed: CommittedBlock) {
-        if self.memory.may_add(&mut self.stream, 100) {
+    fn on_commit(&mut self, committed: CommittedBlock) {
+        if self.memory.should_send_extra(&mut self.stream, 100) {
             let forged = self.forge_checkpoint(committed);
             self.extra.extend(self.signer.address_to_all_peers(Message::Checkpoint(forged)));
         }
@@ -239,7 +239,7 @@ impl ByzantineBehaviour for LyingSyncPeer {
         self.corrupt_response(truth).into_iter().map(Message::BlockResponse).collect()
     }
 
-    fn adds(&mut self) -> Vec<AddressedPayload> {
+    fn take_extra_messages(&mut self) -> Vec<AddressedPayload> {
         std::mem::take(&mut self.extra)
     }
 }

@@ -50,7 +50,7 @@ impl MessageHistory {
 
     /// Returns whether the adversary should send an extra message now. The result is true with a probability
     /// of `per_mille` in 1000, until its budget of extra messages for the run is used up.
-    pub(super) const fn may_add(&mut self, stream: &mut Stream, per_mille: u64) -> bool {
+    pub(super) const fn should_send_extra(&mut self, stream: &mut Stream, per_mille: u64) -> bool {
         let yes = self.remaining_budget > 0 && stream.chance(per_mille);
         if yes {
             self.remaining_budget -= 1;

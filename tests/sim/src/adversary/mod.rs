@@ -79,7 +79,7 @@ pub trait Adversary: fmt::Debug {
     /// Returns the time at which the adversary's timer next expires.
     fn next_wake_ms(&self) -> Option<u64>;
     /// Takes the outgoing messages, in send order.
-    fn letters(&mut self) -> Vec<SimMessage>;
+    fn take_outgoing_messages(&mut self) -> Vec<SimMessage>;
 }
 
 /// The Byzantine behaviours that the simulator implements.

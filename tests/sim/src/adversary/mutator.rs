@@ -97,7 +97,7 @@ impl Mutator {
 
 impl ByzantineBehaviour for Mutator {
     fn on_receive(&mut self, _from: ReplicaIndex, message: &Message) -> bool {
-        if self.memory.may_add(&mut self.stream, FORWARDED_PER_MILLE)
+        if self.memory.should_send_extra(&mut self.stream, FORWARDED_PER_MILLE)
             && let Some(mutated) = self.mutated_message(message)
         {
             self.extra.extend(self.signer.address_to_all_peers(mutated));
@@ -106,7 +106,7 @@ impl ByzantineBehaviour for Mutator {
     }
 
     fn on_endorsement(&mut self, endorsement: &Endorsement) {
-        if self.memory.may_add(&mut self.stream, FORWARDED_PER_MILLE) {
+        if self.memory.should_send_extra(&mut self.stream, FORWARDED_PER_MILLE) {
             let own = Endorsement { signer: self.signer.config.me, ..endorsement.clone() };
             let mutated = self.flip_random_bit(&own);
             self.extra
@@ -114,7 +114,7 @@ impl ByzantineBehaviour for Mutator {
         }
     }
 
-    fn adds(&mut self) -> Vec<AddressedPayload> {
+    fn take_extra_messages(&mut self) -> Vec<AddressedPayload> {
         std::mem::take(&mut self.extra)
     }
 

@@ -256,14 +256,14 @@ impl PbftAdversary {
                 let change = self.signer.view_change(view.next(), certificate, None);
                 PbftMessage::ViewChange(change)
             }
-            3 => PbftMessage::ViewChange(self.with_forged_block(view, height)),
-            _ => self.forged_view(view),
+            3 => PbftMessage::ViewChange(self.forge_view_change(view, height)),
+            _ => self.forge_new_view(view),
         }
     }
 
     /// Builds a `NewView` for the next view that it leads, from view changes that it signed in other
     /// replicas' names. Also broadcasts a proposal in that view.
-    fn forged_view(&mut self, view: View) -> PbftMessage {
+    fn forge_new_view(&mut self, view: View) -> PbftMessage {
         let size = self.signer.config.committee.size();
         let mut next = view.next();
         while size.leader(next) != self.signer.config.me {
@@ -289,7 +289,7 @@ impl PbftAdversary {
 
     /// Builds a view change that claims a fabricated block was prepared, using its own signature for every
     /// signer.
-    fn with_forged_block(&mut self, view: View, height: Height) -> ViewChange {
+    fn forge_view_change(&mut self, view: View, height: Height) -> ViewChange {
         let known = self.changes.values().map(|change| change.decided.clone());
         let genesis = QuorumCertificate::genesis(&self.signer.config.committee);
         let decided = known.max_by_key(|decided| decided.height).unwrap_or(genesis);
@@ -389,7 +389,7 @@ impl ByzantineBehaviour for PbftAdversary {
             self.extra
                 .extend(self.signer.address_to_all_peers(Message::Pbft(PbftMessage::ViewChange(change))));
         }
-        if self.memory.may_add(&mut self.stream, ADDED_PER_MILLE) {
+        if self.memory.should_send_extra(&mut self.stream, ADDED_PER_MILLE) {
             self.queue_extra_message(from, message);
         }
         true
@@ -416,7 +416,7 @@ impl ByzantineBehaviour for PbftAdversary {
         output.into_iter().map(Message::Pbft).collect()
     }
 
-    fn adds(&mut self) -> Vec<AddressedPayload> {
+    fn take_extra_messages(&mut self) -> Vec<AddressedPayload> {
         std::mem::take(&mut self.extra)
     }
 }

@@ -26,7 +26,7 @@ pub(super) trait ByzantineBehaviour: fmt::Debug {
     fn on_endorsement(&mut self, _endorsement: &Endorsement) {}
 
     /// Handles a block that the core committed.
-    fn commits(&mut self, _committed: CommittedBlock) {}
+    fn on_commit(&mut self, _committed: CommittedBlock) {}
 
     /// Returns the messages to send in place of an honest message.
     fn on_send(&mut self, _to: ReplicaIndex, message: Message) -> Vec<Message> {
@@ -34,12 +34,12 @@ pub(super) trait ByzantineBehaviour: fmt::Debug {
     }
 
     /// Takes the extra messages to send now.
-    fn adds(&mut self) -> Vec<AddressedPayload> {
+    fn take_extra_messages(&mut self) -> Vec<AddressedPayload> {
         Vec::new()
     }
 
     /// Returns how long to delay an outgoing message, in milliseconds.
-    fn holds_ms(&mut self, _words: &WirePayload) -> u64 {
+    fn send_delay_ms(&mut self, _words: &WirePayload) -> u64 {
         0
     }
 }
@@ -102,20 +102,20 @@ impl<B: ByzantineBehaviour> Adversary for Puppeteer<B> {
         [self.puppet.next_wake_ms(), held_ms].into_iter().flatten().min()
     }
 
-    fn letters(&mut self) -> Vec<SimMessage> {
+    fn take_outgoing_messages(&mut self) -> Vec<SimMessage> {
         let mut output = Vec::new();
         let honest = self.puppet.take_messages();
         self.puppet
             .take_committed_blocks()
             .into_iter()
-            .for_each(|committed| self.behaviour.commits(committed));
+            .for_each(|committed| self.behaviour.on_commit(committed));
         for (to, message) in honest {
             let instead = self.behaviour.on_send(to, message).into_iter();
             output.extend(instead.map(|message| (to, WirePayload::Consensus(message))));
         }
-        output.extend(self.behaviour.adds());
+        output.extend(self.behaviour.take_extra_messages());
         for (to, words) in output {
-            let due_ms = self.now_ms + self.behaviour.holds_ms(&words);
+            let due_ms = self.now_ms + self.behaviour.send_delay_ms(&words);
             self.sequence += 1;
             self.held.insert((due_ms, self.sequence), (to, words));
         }

@@ -169,7 +169,7 @@ impl ByzantineBehaviour for Replayer {
         if let Message::Commands(commands) = message {
             self.remember_commands(commands);
         }
-        if self.memory.may_add(&mut self.stream, REPLAYS_PER_MILLE) {
+        if self.memory.should_send_extra(&mut self.stream, REPLAYS_PER_MILLE) {
             let peers = self.signer.peers();
             let to: ReplicaIndex = peers[self.stream.index(peers.len())];
             let message = self.pick_replay();
@@ -179,7 +179,7 @@ impl ByzantineBehaviour for Replayer {
     }
 
     fn on_endorsement(&mut self, endorsement: &Endorsement) {
-        if self.memory.may_add(&mut self.stream, REPLAYS_PER_MILLE) {
+        if self.memory.should_send_extra(&mut self.stream, REPLAYS_PER_MILLE) {
             let moved = self.altered_endorsement(endorsement);
             self.extra.extend(self.signer.address_to_all_peers(moved));
         }
@@ -204,7 +204,7 @@ impl ByzantineBehaviour for Replayer {
         }
     }
 
-    fn adds(&mut self) -> Vec<AddressedPayload> {
+    fn take_extra_messages(&mut self) -> Vec<AddressedPayload> {
         std::mem::take(&mut self.extra)
     }
 }

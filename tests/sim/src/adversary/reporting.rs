@@ -65,7 +65,7 @@ impl Adversary for ReportingAdversary {
         self.inner.next_wake_ms()
     }
 
-    fn letters(&mut self) -> Vec<SimMessage> {
-        self.inner.letters()
+    fn take_outgoing_messages(&mut self) -> Vec<SimMessage> {
+        self.inner.take_outgoing_messages()
     }
 }

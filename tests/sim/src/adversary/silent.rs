@@ -24,7 +24,7 @@ impl Adversary for SilentReplica {
         None
     }
 
-    fn letters(&mut self) -> Vec<SimMessage> {
+    fn take_outgoing_messages(&mut self) -> Vec<SimMessage> {
         Vec::new()
     }
 }

@@ -62,7 +62,7 @@ impl StaleProposer {
         let justify = if is_chained && entry.is_some() {
             self.recent_certificate()
         } else {
-            self.justification(entry.as_ref())
+            self.pick_parent_certificate(entry.as_ref())
         };
         let payload = Payload::new(vec![self.inventor.command(&mut self.stream)]);
         let block = Arc::new(Block::new(honest.block.view(), self.signer.config.me, justify, payload));
@@ -71,7 +71,7 @@ impl StaleProposer {
         made
     }
 
-    fn justification(&mut self, entry: Option<&TimeoutCertificate>) -> QuorumCertificate {
+    fn pick_parent_certificate(&mut self, entry: Option<&TimeoutCertificate>) -> QuorumCertificate {
         match entry {
             Some(entry) if self.stream.chance(500) => {
                 // The quorum certificate inside a timeout certificate is always recent enough for it.

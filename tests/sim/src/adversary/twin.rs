@@ -108,7 +108,7 @@ impl Adversary for Twin {
         wakes.into_iter().flatten().min()
     }
 
-    fn letters(&mut self) -> Vec<SimMessage> {
+    fn take_outgoing_messages(&mut self) -> Vec<SimMessage> {
         let from = self.config.me;
         let mut letters = Vec::new();
         for side in [TwinSide::Left, TwinSide::Right] {

@@ -67,7 +67,7 @@ impl UnfairLeader {
         Command::new(head, body).expect("it is not too large")
     }
 
-    fn play_round(&mut self, now_ms: u64) {
+    fn submit_next_commands(&mut self, now_ms: u64) {
         let mut ordered: Vec<_> = self.held.drain(..self.held.len().min(self.peers.len())).collect();
         if self.trick == UnfairStrategy::Hoards {
             let batch = vec![self.own_command(0, 0), self.own_command(1, 900_000)];
@@ -105,7 +105,7 @@ impl Adversary for UnfairLeader {
 
     fn timer(&mut self, now_ms: u64) {
         if self.next_round_ms().is_some_and(|due_ms| due_ms <= now_ms) {
-            self.play_round(now_ms);
+            self.submit_next_commands(now_ms);
         }
         if self.puppet.next_wake_ms().is_some_and(|due_ms| due_ms <= now_ms) {
             self.puppet.handle(now_ms, Input::Timer);
@@ -116,7 +116,7 @@ impl Adversary for UnfairLeader {
         self.next_round_ms().into_iter().chain(self.puppet.next_wake_ms()).min()
     }
 
-    fn letters(&mut self) -> Vec<SimMessage> {
+    fn take_outgoing_messages(&mut self) -> Vec<SimMessage> {
         let mut messages = self.puppet.take_messages();
         drop(self.puppet.take_committed_blocks());
         // The peers already received the large commands in the batches.

@@ -56,7 +56,7 @@ impl ByzantineMember {
     pub(super) fn take_messages(&mut self) -> Vec<(u64, SimMessage)> {
         let output = |(epoch, part): (&u64, &mut Box<dyn Adversary>)| {
             let epoch = *epoch;
-            part.letters().into_iter().map(move |letter| (epoch, letter)).collect::<Vec<_>>()
+            part.take_outgoing_messages().into_iter().map(move |letter| (epoch, letter)).collect::<Vec<_>>()
         };
         self.adversaries.iter_mut().flat_map(output).collect()
     }
@@ -85,7 +85,7 @@ impl ByzantineMember {
     }
 
     /// Forges a plausible but false proof of how the epoch of the root `before` ended.
-    pub(super) fn forged_ending(&self, before: &VerifiedRoot, chance: &mut Stream) -> EpochEndProof {
+    pub(super) fn forge_end_proof(&self, before: &VerifiedRoot, chance: &mut Stream) -> EpochEndProof {
         let epoch = before.committee().epoch();
         let ends = UnixMillis::new(u64::MAX - 7);
         let next = |members: &[u8]| roots::next_root_envelope(before, members, ends, None);

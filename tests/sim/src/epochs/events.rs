@@ -59,9 +59,9 @@ impl EpochSimulation {
                 }
                 self.drain_outputs(who)
             }
-            EpochEvent::SendEndProof { by, to } => self.send_endings(by, to),
+            EpochEvent::SendEndProof { by, to } => self.send_end_proofs(by, to),
             EpochEvent::Restart(who) => self.start(who),
-            EpochEvent::Beat => self.tick(),
+            EpochEvent::Beat => self.run_periodic_actions(),
             EpochEvent::Close(who) => self.close(who),
             EpochEvent::Recover => self.recover(),
         }
@@ -82,8 +82,8 @@ impl EpochSimulation {
         }
         for peer in members_of(&root).into_iter().filter(|peer| *peer != who) {
             let delay_ms = self.rng.between(1, 20);
-            self.push(delay_ms, EpochEvent::Connect { epoch, at: who, peer });
-            self.push(delay_ms, EpochEvent::Connect { epoch, at: peer, peer: who });
+            self.schedule_event(delay_ms, EpochEvent::Connect { epoch, at: who, peer });
+            self.schedule_event(delay_ms, EpochEvent::Connect { epoch, at: peer, peer: who });
         }
         self.drain_outputs(who)
     }
@@ -97,7 +97,7 @@ impl EpochSimulation {
             let part = self.traitor.as_mut().and_then(|traitor| traitor.adversary_in(epoch));
             part.into_iter().for_each(|part| part.connected(now_ms, index));
         } else if self.members.get(&at).is_some_and(|member| member.epoch() > epoch) {
-            self.push(5, EpochEvent::SendEndProof { by: at, to: peer });
+            self.schedule_event(5, EpochEvent::SendEndProof { by: at, to: peer });
         } else if self.members.get(&at).is_some_and(|member| member.epoch() == epoch)
             && let Some(node) = self.node(at)
         {
@@ -129,7 +129,7 @@ impl EpochSimulation {
             // Replicas in different epochs cannot connect. The one that is behind receives the epoch's ending
             // instead.
             let (by, to) = if member.epoch() > epoch { (to, from) } else { (from, to) };
-            self.push(5, EpochEvent::SendEndProof { by, to });
+            self.schedule_event(5, EpochEvent::SendEndProof { by, to });
             return self.replay(epoch, from, to, &words);
         }
         let Some(WirePayload::Consensus(message)) = self.codec.round_trip(&words) else {
@@ -167,16 +167,20 @@ impl EpochSimulation {
         Ok(())
     }
 
-    fn send_endings(&mut self, by: u8, to: u8) -> Result<(), String> {
+    fn send_end_proofs(&mut self, by: u8, to: u8) -> Result<(), String> {
         let listens = |member: &&EpochMember| member.is_up || member.node.is_none();
         let Some(listener) = self.members.get(&to).filter(listens) else { return Ok(()) };
         let root = Arc::clone(listener.root());
         if self.is_byzantine(by) {
             let Some(traitor) = &self.traitor else { return Ok(()) };
-            let forged = traitor.forged_ending(&root, &mut self.rng);
+            let forged = traitor.forge_end_proof(&root, &mut self.rng);
             self.stats.lies += 1;
             // The Byzantine member's ending may happen to be valid.
-            return if self.deliver_ending(to, &forged, true)? { self.enter_epoch(to, None) } else { Ok(()) };
+            return if self.deliver_end_proof(to, &forged, true)? {
+                self.enter_epoch(to, None)
+            } else {
+                Ok(())
+            };
         }
         let knows = self.members.get(&by).filter(|member| !member.is_gone).map_or(0, EpochMember::epoch);
         let mut is_news = false;
@@ -189,7 +193,7 @@ impl EpochSimulation {
                 .get(&listener.epoch())
                 .cloned()
                 .ok_or("no ending is recorded for the member's epoch")?;
-            if !self.deliver_ending(to, &ending, false)? {
+            if !self.deliver_end_proof(to, &ending, false)? {
                 break;
             }
             is_news = true;
@@ -203,8 +207,8 @@ impl EpochSimulation {
 
     /// Runs the periodic actions: clients resubmit pending commands, the end of the epoch is submitted when
     /// due, replicas may crash, and joining members check whether their epoch has started.
-    fn tick(&mut self) -> Result<(), String> {
-        self.push(POLL_INTERVAL_MS, EpochEvent::Beat);
+    fn run_periodic_actions(&mut self) -> Result<(), String> {
+        self.schedule_event(POLL_INTERVAL_MS, EpochEvent::Beat);
         let (newest, last) = (self.newest_epoch(), COMMITTEES.len() as u64);
         if self.now_ms < EPOCH_MS * (last + 1) || self.loss.awaits_recovery() {
             self.waiting.insert(self.next_command);
@@ -239,7 +243,7 @@ impl EpochSimulation {
             // The committee also dials a lagging member, whose former peers may all have left.
             let is_dialled = |member: &EpochMember| member.epoch() < newest && now_ms.is_multiple_of(2_000);
             if self.members.get(&newcomer).is_some_and(|member| member.node.is_none() || is_dialled(member)) {
-                self.push(20, EpochEvent::SendEndProof { by: at, to: newcomer });
+                self.schedule_event(20, EpochEvent::SendEndProof { by: at, to: newcomer });
             }
         }
         self.maybe_crash();
@@ -312,7 +316,7 @@ impl EpochSimulation {
                     let is_asleep = who == OFFLINE_MEMBER && epoch == self.offline_epoch();
                     let wakes_ms = EPOCH_MS * (COMMITTEES.len() as u64 + 1);
                     let away_ms = if is_asleep { wakes_ms.saturating_sub(now_ms) } else { 0 };
-                    self.push(away_ms.max(400), EpochEvent::Restart(who));
+                    self.schedule_event(away_ms.max(400), EpochEvent::Restart(who));
                     return Ok(());
                 }
                 NodeEffect::Stable(checkpoint) => {
@@ -353,7 +357,7 @@ impl EpochSimulation {
             }
         }
         if let Some(wake_ms) = wake_ms {
-            self.push(wake_ms.saturating_sub(self.now_ms).max(1), EpochEvent::Wake(who));
+            self.schedule_event(wake_ms.saturating_sub(self.now_ms).max(1), EpochEvent::Wake(who));
         }
     }
 
@@ -362,9 +366,9 @@ impl EpochSimulation {
         let delay_ms = self.rng.between(1, if is_slow { 400 } else { 40 });
         if self.rng.chance(20) {
             // A link loses messages only when it breaks, so schedule a reconnection.
-            self.push(delay_ms + 20, EpochEvent::Connect { epoch, at: from, peer: to });
+            self.schedule_event(delay_ms + 20, EpochEvent::Connect { epoch, at: from, peer: to });
         } else if from != to {
-            self.push(delay_ms, EpochEvent::Arrive { epoch, from, to, words: Box::new(words) });
+            self.schedule_event(delay_ms, EpochEvent::Arrive { epoch, from, to, words: Box::new(words) });
         }
     }
 
@@ -384,11 +388,11 @@ impl EpochSimulation {
         if let Some(base) = node.final_checkpoint() {
             let ending = EpochEndProof::from_checkpoint_record(&base)
                 .ok_or("an epoch ended, but its final state does not record the ending")?;
-            self.deliver_ending(who, &ending, false)?;
+            self.deliver_end_proof(who, &ending, false)?;
             return self.enter_epoch(who, Some(base.snapshot));
         }
         if let Some(wake_ms) = wake_ms {
-            self.push(wake_ms.saturating_sub(self.now_ms), EpochEvent::Wake(who));
+            self.schedule_event(wake_ms.saturating_sub(self.now_ms), EpochEvent::Wake(who));
         }
         Ok(())
     }

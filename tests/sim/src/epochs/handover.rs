@@ -40,7 +40,7 @@ impl EpochSimulation {
             for to in
                 member.chain.roots().earlier_roots().last().map(|root| members_of(root)).unwrap_or_default()
             {
-                self.push(5, EpochEvent::SendEndProof { by: leaver, to });
+                self.schedule_event(5, EpochEvent::SendEndProof { by: leaver, to });
             }
         }
     }

@@ -61,7 +61,7 @@ impl QuorumLoss {
         self.has_started && self.recovery_start.is_none()
     }
 
-    pub(super) const fn is_over(&self) -> bool {
+    pub(super) const fn is_recovered(&self) -> bool {
         self.recovery_start.is_some()
     }
 }
@@ -77,20 +77,20 @@ impl EpochSimulation {
                 member.is_up = false;
             }
         }
-        self.push(RETURN_MS, EpochEvent::Restart(self.loss.lost[0]));
+        self.schedule_event(RETURN_MS, EpochEvent::Restart(self.loss.lost[0]));
         let left =
             members_of(self.actual_roots.newest()).into_iter().filter(|who| !self.loss.lost.contains(who));
         for (who, close_ms) in left.collect::<Vec<_>>().into_iter().zip(CLOSE_MS) {
-            self.push(close_ms, EpochEvent::Close(who));
+            self.schedule_event(close_ms, EpochEvent::Close(who));
         }
-        self.push(RECOVER_MS, EpochEvent::Recover);
+        self.schedule_event(RECOVER_MS, EpochEvent::Recover);
     }
 
     /// Makes a member that survived the quorum loss close its epoch (stop signing in it), then crashes and
     /// restarts that member.
     pub(super) fn close(&mut self, who: u8) -> Result<(), String> {
         if self.members.get(&who).is_some_and(|member| !member.is_up) {
-            self.push(500, EpochEvent::Close(who));
+            self.schedule_event(500, EpochEvent::Close(who));
             return Ok(());
         }
         let Some(member) = self.members.get_mut(&who) else { return Ok(()) };
@@ -135,7 +135,7 @@ impl EpochSimulation {
         let holder = member_at(&before, closing.vote.voter)
             .ok_or("a closing statement was signed by a replica outside the committee")?;
         for who in left.collect::<Vec<_>>() {
-            self.deliver_ending(who, &ending, false)?;
+            self.deliver_end_proof(who, &ending, false)?;
             self.enter_epoch(who, (who == holder).then(|| state.clone()))?;
         }
         Ok(())

@@ -154,7 +154,7 @@ impl Automaton {
     pub fn start(&mut self, index: u8, client: u8) -> ModelTransition {
         let core = CoreRecovery::new(self.config(index)).finish();
         let (committed, journal) = (Vec::new(), Vec::new());
-        self.settle(
+        self.run_until_idle(
             ModelReplica { index, client, core, committed, asked: None, restarts: 0, commands: 0, journal },
             Millis::ZERO,
         )
@@ -178,7 +178,7 @@ impl Automaton {
         };
         self.restart(&mut local, Millis::ZERO);
         local.restarts = restarts;
-        self.settle(local, Millis::ZERO).to
+        self.run_until_idle(local, Millis::ZERO).to
     }
 
     /// Returns the transition from `state` for an event at time `now` on the replica's clock.
@@ -190,8 +190,8 @@ impl Automaton {
             return step.clone();
         }
         let mut next = self.replica_state(state).clone();
-        self.handle(&mut next, now, event);
-        let step = self.settle(next, now);
+        self.apply_event(&mut next, now, event);
+        let step = self.run_until_idle(next, now);
         self.steps.insert((state, now, event), step.clone());
         step
     }
@@ -204,7 +204,7 @@ impl Automaton {
         let progress = |local: &ModelReplica| (local.core.high_qc().get().height, local.restarts);
         for event in events {
             let ends = next.core.next_timeout().filter(|_| *event == ModelEvent::Timer);
-            self.handle(&mut next, ends.map_or(Millis::ZERO, |due| due.plus(TIMER_EXPIRY)), *event);
+            self.apply_event(&mut next, ends.map_or(Millis::ZERO, |due| due.plus(TIMER_EXPIRY)), *event);
         }
         let outputs: Vec<_> = std::iter::from_fn(|| next.core.poll_output()).collect();
         let is_act = |output: &Output| matches!(output, Output::Persist(_) | Output::Append(_));
@@ -213,12 +213,12 @@ impl Automaton {
         }
         let mut sent = Vec::new();
         outputs.into_iter().for_each(|output| self.execute_output(&mut next, output, &mut sent));
-        let settled = self.settle(next, Millis::ZERO);
+        let settled = self.run_until_idle(next, Millis::ZERO);
         sent.extend(settled.sent.iter());
         Some(ModelTransition { to: settled.to, sent: sent.into() })
     }
 
-    fn handle(&self, next: &mut ModelReplica, now: Millis, event: ModelEvent) {
+    fn apply_event(&self, next: &mut ModelReplica, now: Millis, event: ModelEvent) {
         match event {
             ModelEvent::Receive { from, message } => {
                 let input =
@@ -256,7 +256,7 @@ impl Automaton {
 
     /// Submits commands to keep the replica active, collects its messages, and returns the ID of the
     /// resulting state.
-    fn settle(&mut self, mut local: ModelReplica, now: Millis) -> ModelTransition {
+    fn run_until_idle(&mut self, mut local: ModelReplica, now: Millis) -> ModelTransition {
         let mut sent = Vec::new();
         loop {
             while let Some(output) = local.core.poll_output() {

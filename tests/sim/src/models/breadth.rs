@@ -243,7 +243,7 @@ impl HotStuffSearch {
                 self.explored.depth += 1;
                 layer_ends = self.visited.len();
             }
-            self.expand(from);
+            self.visit_successors(from);
             from += 1;
         }
         self.explored.complete = self.explored.violation.is_none();
@@ -260,7 +260,7 @@ impl HotStuffSearch {
         (0..REPLICAS).filter(|at| !self.bound.byzantine.contains(at)).collect()
     }
 
-    fn expand(&mut self, from: usize) {
+    fn visit_successors(&mut self, from: usize) {
         let whole = self.visited[from].0;
         let received = self.deliverable_messages(&whole);
         for at in self.honest_indices() {

@@ -169,7 +169,9 @@ impl<'a> PbftSearch<'a> {
         while let Some((state, made)) = open.pop() {
             self.check_replica(at, state, received)?;
             for delivery in &asked.0 {
-                let Some(Reaction { to, statements }) = self.react(state, *delivery) else { continue };
+                let Some(Reaction { to, statements }) = self.cached_reaction(state, *delivery) else {
+                    continue;
+                };
                 let earlier = output.iter().enumerate().filter(|(index, _)| made >> index & 1 == 1);
                 statement::check(earlier.map(|(_, it)| it).collect(), &statements)
                     .map_err(|what| format!("{at} {what}"))?;
@@ -184,7 +186,7 @@ impl<'a> PbftSearch<'a> {
         Ok(self.successors.entry(asked).or_insert(Vec::from_iter(successors)).clone())
     }
 
-    fn react(&mut self, state: ReplicaStateId, delivery: usize) -> Option<Reaction> {
+    fn cached_reaction(&mut self, state: ReplicaStateId, delivery: usize) -> Option<Reaction> {
         if let Some(known) = self.reactions.get(&(state, delivery)) {
             return known.clone();
         }

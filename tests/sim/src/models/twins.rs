@@ -243,7 +243,7 @@ impl Enumeration {
     /// stage still count.
     fn is_new(&mut self, world: &TwinsState) -> bool {
         let lowest = match self.bound.protocol {
-            Protocol::HotStuff2 | Protocol::ChainedHotStuff => self.stages(world).into_iter().min(),
+            Protocol::HotStuff2 | Protocol::ChainedHotStuff => self.process_stages(world).into_iter().min(),
             Protocol::Pbft => None,
         };
         let left = usize::try_from(lowest.unwrap_or_default().saturating_sub(1)).unwrap_or(0);
@@ -256,7 +256,7 @@ impl Enumeration {
     /// current stage's partition instead.
     fn expire_timers(&mut self, world: &mut TwinsState) {
         world.rounds += 1;
-        let stages = self.stages(world);
+        let stages = self.process_stages(world);
         if world.stages_at_last_timeout != stages {
             world.stages_at_last_timeout = stages;
             for process in 0..self.replica_indices.len() {
@@ -315,7 +315,7 @@ impl Enumeration {
         stage(self.automaton.slot(local.core.view(), local.core.committed_height().next()))
     }
 
-    fn stages(&self, world: &TwinsState) -> Vec<u64> {
+    fn process_stages(&self, world: &TwinsState) -> Vec<u64> {
         world.processes.iter().map(|state| self.stage_at(self.automaton.replica_state(*state))).collect()
     }
 

@@ -26,7 +26,7 @@ const LONG_MS: (u64, u64) = (120_000, 1_500_000);
 
 /// Returns how many runs in 1000 are long for this committee size. The cost grows with the square of the
 /// size, so larger committees have fewer long runs and the largest have none.
-const fn long_per_mille(replicas: usize) -> u64 {
+const fn long_runs_per_mille(replicas: usize) -> u64 {
     match replicas {
         0..=4 => 650,
         5 => 500,
@@ -53,7 +53,7 @@ struct RunLength {
 
 impl RunLength {
     fn draw(stream: &mut Stream, replicas: usize) -> Self {
-        let is_long = stream.chance(long_per_mille(replicas));
+        let is_long = stream.chance(long_runs_per_mille(replicas));
         let (first, last) = if is_long { LONG_MS } else { SHORT_MS };
         Self { heal_ms: stream.between(first, last), is_long }
     }
@@ -117,32 +117,32 @@ impl Scenario {
             faults: Vec::new(),
             submissions: Vec::new(),
             errands: Vec::new(),
-            clocks: everybody.iter().map(|_| clock(&mut clocks)).collect(),
+            clocks: everybody.iter().map(|_| random_clock(&mut clocks)).collect(),
             segment_bytes,
             checkpoint_interval: checkpoint_interval(seed),
             joins: None,
             telemetry: telemetry.map(Arc::new),
             stress: None,
         };
-        scenario.sides = scenario.draw_sides(&mut casting, &everybody);
+        scenario.sides = scenario.draw_twin_schedule(&mut casting, &everybody);
         let spare = size.faults().saturating_sub(scenario.adversaries.len());
-        scenario.damaged = scenario.draw_damaged(&everybody, spare);
+        scenario.damaged = scenario.draw_damaged_disks(&everybody, spare);
         scenario.faults = [
             draw_cuts(seed, length, &everybody),
             draw_crashes(seed, length, &everybody),
-            scenario.draw_damages(length),
+            scenario.schedule_disk_damage(length),
             draw_failing_disks(seed, length, &everybody),
             draw_slowness(seed, length, &everybody),
             scenario.draw_wall_clocks(length, &everybody, spare),
         ]
         .concat();
-        scenario.joins = scenario.draw_join(&everybody);
+        scenario.joins = scenario.draw_late_joiner(&everybody);
         scenario.submissions = scenario.draw_submissions(length, &everybody);
         if let Some(telemetry) = &scenario.telemetry {
             scenario.errands =
                 requests::generate_requests(seed, length.heal_ms, telemetry.window(), &everybody);
             if seed.is_multiple_of(4) {
-                scenario.errands.extend(requests::turn_responses_on(&everybody));
+                scenario.errands.extend(requests::enable_conduct_penalties(&everybody));
             }
         }
         scenario
@@ -150,7 +150,7 @@ impl Scenario {
 
     /// Assigns each honest replica to one of the two instances of a twin (an adversary that runs twice with
     /// one key). In half of the runs the assignment is fixed, and in the rest it changes every few seconds.
-    fn draw_sides(&self, stream: &mut Stream, everybody: &[ReplicaIndex]) -> TwinSchedule {
+    fn draw_twin_schedule(&self, stream: &mut Stream, everybody: &[ReplicaIndex]) -> TwinSchedule {
         let mut draw = || {
             let side =
                 |stream: &mut Stream| if stream.chance(500) { TwinSide::Left } else { TwinSide::Right };
@@ -170,7 +170,11 @@ impl Scenario {
         sides
     }
 
-    fn draw_damaged(&self, everybody: &[ReplicaIndex], spare: usize) -> Vec<(ReplicaIndex, DiskDamage)> {
+    fn draw_damaged_disks(
+        &self,
+        everybody: &[ReplicaIndex],
+        spare: usize,
+    ) -> Vec<(ReplicaIndex, DiskDamage)> {
         let mut stream = Stream::new(self.seed, Cause::Damage, 0);
         let mut honest: Vec<_> =
             everybody.iter().copied().filter(|replica| self.is_honest(*replica)).collect();
@@ -193,7 +197,7 @@ impl Scenario {
     }
 
     /// Schedules, for each damaged disk, when it is copied and when it is damaged.
-    fn draw_damages(&self, length: RunLength) -> Vec<(u64, ScenarioFault)> {
+    fn schedule_disk_damage(&self, length: RunLength) -> Vec<(u64, ScenarioFault)> {
         let mut stream = Stream::new(self.seed, Cause::Damage, 1);
         let damages = self.damaged.iter().copied().flat_map(|(replica, damage)| {
             let copied_ms = length.random_time(&mut stream);
@@ -229,7 +233,7 @@ impl Scenario {
 
     /// May choose an honest replica with an undamaged disk to join late. It has signed nothing when it
     /// starts.
-    fn draw_join(&self, everybody: &[ReplicaIndex]) -> Option<(ReplicaIndex, u64)> {
+    fn draw_late_joiner(&self, everybody: &[ReplicaIndex]) -> Option<(ReplicaIndex, u64)> {
         let mut stream = Stream::new(self.seed, Cause::Join, 0);
         let sound: Vec<_> = everybody.iter().copied().filter(|replica| self.is_correct(*replica)).collect();
         let replica = *sound.get(stream.index(sound.len().max(1)))?;
@@ -416,7 +420,7 @@ fn network_conditions(stream: &mut Stream) -> LinkConditions {
     }
 }
 
-fn clock(stream: &mut Stream) -> SimClock {
+fn random_clock(stream: &mut Stream) -> SimClock {
     SimClock {
         offset_ms: stream.below(1_000_000),
         rate_per_mille: stream.between(950, 1_050),

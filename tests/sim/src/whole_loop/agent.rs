@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     cluster::LoopCluster,
     fault::LoopFaultKind,
-    policy::PolicyWatch,
+    policy::PolicyWithTarget,
     root::{OWNER, agent_key},
     scenario::LoopScenario,
     setup::TargetOwnership,
@@ -23,7 +23,7 @@ use quorate_documents::{
     roster::Roster,
     state_report::{StateReport, TargetObservation},
 };
-use quorate_execute::agent::{Freshness, check_entitlement, entry_of, stale_after, verify_head};
+use quorate_execute::agent::{Freshness, check_entitlement, find_head_entry, stale_after, verify_head};
 use quorate_knowledge::fold::build_roster;
 use quorate_types::{Digest, Millis, Shard, TargetId};
 
@@ -60,7 +60,7 @@ impl FleetAgentModel {
     pub(super) fn new(scenario: &LoopScenario, cluster: &LoopCluster) -> Self {
         let roots = cluster.replicas[0].roots.clone();
         let worker =
-            |(index, watch): (_, &PolicyWatch)| AgentWorkerModel::new(index, watch.target_id(), &roots);
+            |(index, watch): (_, &PolicyWithTarget)| AgentWorkerModel::new(index, watch.target_id(), &roots);
         Self {
             workers: scenario.watches.iter().enumerate().map(worker).collect(),
             owners: [OWNER.to_owned()].into(),
@@ -86,12 +86,12 @@ impl FleetAgentModel {
         }
         let monotonic = Millis::from_secs(now);
         let mut freshness = self.freshness.unwrap_or_else(|| self.start(monotonic));
-        if let Some(head) = self.newer_head(cluster) {
+        if let Some(head) = self.fetch_newer_head(cluster) {
             freshness.record_head(&head, monotonic);
             self.workers.iter_mut().for_each(|worker| worker.admit_head(&head));
             self.head = Some(head);
             self.fetch_roster(cluster);
-        } else if !self.is_roster_confirmed() {
+        } else if !self.has_current_ownership() {
             self.fetch_roster(cluster);
         }
         self.freshness = Some(freshness);
@@ -99,16 +99,16 @@ impl FleetAgentModel {
         let of_cluster = head.and_then(|it| it.document().stale_after).or(roster.map(|it| it.stale_after));
         let stale_after = stale_after(Some(OWN_STALE_AFTER), of_cluster).unwrap_or(OWN_STALE_AFTER);
         // Stale heads allow only the rollback of a plan that was applied under a confirmed roster.
-        let may_act = self.is_roster_confirmed() || freshness.is_stale(stale_after, monotonic);
+        let may_act = self.has_current_ownership() || freshness.is_stale(stale_after, monotonic);
         let round = WorkerContext { scenario, head, freshness, stale_after, now };
         let (key, mut changes) = (agent_key().public().id(), Vec::new());
         for ((worker, target), watch) in self.workers.iter_mut().zip(targets).zip(&scenario.watches) {
             let entry = roster.and_then(|roster| roster.targets.get(&target.id));
             let is_served = watch.setup.holder != TargetOwnership::Uncovered
-                && head.is_none_or(|head| entry_of(head.document(), &target.id).is_some())
+                && head.is_none_or(|head| find_head_entry(head.document(), &target.id).is_some())
                 && entry.is_some_and(|entry| check_entitlement(entry, Some(key), &self.owners).is_ok());
             if is_served && may_act {
-                changes.extend(worker.act(round, target, cluster));
+                changes.extend(worker.run_steps(round, target, cluster));
                 worker.send_receipts(cluster, now);
             } else {
                 worker.forget_observation();
@@ -125,7 +125,7 @@ impl FleetAgentModel {
         Freshness::start(self.workers[0].head_high_water_mark(), monotonic)
     }
 
-    fn newer_head(&mut self, cluster: &LoopCluster) -> Option<Certified<Head>> {
+    fn fetch_newer_head(&mut self, cluster: &LoopCluster) -> Option<Certified<Head>> {
         if !cluster.answers_agents() {
             return None;
         }
@@ -145,7 +145,7 @@ impl FleetAgentModel {
         verify_head(&self.roots, &head.envelope().to_json()).ok()
     }
 
-    fn is_roster_confirmed(&self) -> bool {
+    fn has_current_ownership(&self) -> bool {
         let named = self.head.as_ref().and_then(|head| head.document().roster);
         self.roster.as_ref().is_some_and(|(_, digest)| named.is_none_or(|named| named == *digest))
     }
@@ -154,7 +154,7 @@ impl FleetAgentModel {
     /// references. Under rules version 2, heads reference no roster, so it is fetched with every head.
     fn fetch_roster(&mut self, cluster: &LoopCluster) {
         let Some(named) = self.head.as_ref().map(|head| head.document().roster) else { return };
-        if named.is_some() && self.is_roster_confirmed() {
+        if named.is_some() && self.has_current_ownership() {
             return;
         }
         let mut served = cluster.running_replicas().map(|(_, process)| {

@@ -96,7 +96,7 @@ impl LoopCluster {
         let received = scenario
             .has_standby_root()
             .then(|| Vec::from_iter(self.running_replicas().map(|(it, _)| it.replica_index())));
-        self.replicas.iter_mut().for_each(|replica| replica.tick(received.as_deref()));
+        self.replicas.iter_mut().for_each(|replica| replica.run_periodic_work(received.as_deref()));
         let may_commit = self.has_quorum() && !scenario.is_active(LoopFaultKind::LogDelay, now);
         loop {
             for replica in self.replicas.iter_mut().filter(|replica| replica.process.is_some()) {

@@ -138,7 +138,7 @@ impl WorkerExporter {
         let offset = |kind| find(kind).map(|fault| fault.amount.cast_signed());
         let ahead = offset(LoopFaultKind::FastClock).or_else(|| Some(-offset(LoopFaultKind::SlowClock)?));
         let (time, mut batch) = (wall_time(now, ahead.unwrap_or(0)), Batch::default());
-        faults.iter().for_each(|fault| self.flood(fault.kind, &mut batch, time));
+        faults.iter().for_each(|fault| self.add_flood_points(fault.kind, &mut batch, time));
         for instrument in &mut self.instruments {
             let Some(sample) = instrument.sample(measurement, self.temporality, self.start, time) else {
                 continue;
@@ -169,7 +169,7 @@ impl WorkerExporter {
     }
 
     /// Adds the excess points of a fault that floods the replicas, ahead of the real points.
-    fn flood(&mut self, kind: LoopFaultKind, batch: &mut Batch, time: UnixMillis) {
+    fn add_flood_points(&mut self, kind: LoopFaultKind, batch: &mut Batch, time: UnixMillis) {
         let overfull = SERIES_LIMIT as usize + 2;
         let (name, count, samples) = if kind == LoopFaultKind::ReportFull {
             (EngineMetric::Surplus.name(), overfull, 1)

@@ -181,16 +181,16 @@ impl LoopFault {
         (self.during.start..self.during.end + seconds).contains(&now)
     }
 
-    pub(super) fn affects(&self, worker: usize) -> bool {
+    pub(super) fn affects_worker(&self, worker: usize) -> bool {
         self.worker.is_none_or(|only| only == worker)
     }
 
     /// Returns the time at which an operator reacts to a permanently lost relay.
-    pub(super) const fn handled_at(&self) -> Seconds {
+    pub(super) const fn operator_reacts_at(&self) -> Seconds {
         self.during.start + self.amount
     }
 
-    pub(super) const fn is_handled(&self, now: Seconds) -> bool {
-        now >= self.handled_at()
+    pub(super) const fn has_operator_reacted(&self, now: Seconds) -> bool {
+        now >= self.operator_reacts_at()
     }
 }

@@ -89,7 +89,8 @@ impl LoopFault {
             }
             // The replicas wait for the relay until they have received the source's data directly.
             Kind::RelayBypassed => {
-                let direct = ledger.exports_between(engine, self.handled_at(), now.saturating_sub(WINDOW));
+                let direct =
+                    ledger.exports_between(engine, self.operator_reacts_at(), now.saturating_sub(WINDOW));
                 is_concerned
                     && is_active
                     && direct.iter().all(|it| it.accepted_by.len() < scenario.clocks.len())

@@ -8,7 +8,7 @@ use super::{
     fault::{LoopFault, LoopFaultKind},
     ledger::{ExportRecord, Ledger},
     network::ARRIVAL_DEADLINE,
-    policy::{PolicyKind, PolicyWatch},
+    policy::{PolicyKind, PolicyWithTarget},
     scenario::LoopScenario,
     status::{LoopStatus, OVERDUE, Obstacle},
     target::SimulatedTarget,
@@ -75,7 +75,9 @@ pub(super) fn check(
         }
         let is_lost = |export: &ExportRecord| {
             let overflows = |it: &LoopFault| {
-                it.kind == LoopFaultKind::ReportFull && it.engine == engine && it.affects(export.worker)
+                it.kind == LoopFaultKind::ReportFull
+                    && it.engine == engine
+                    && it.affects_worker(export.worker)
             };
             !export.is_hidden
                 && (!export.is_delivered(scenario) || scenario.active_faults(export.at).any(overflows))
@@ -85,12 +87,12 @@ pub(super) fn check(
         let has_ended = |fault: &LoopFault| {
             let is_handled =
                 matches!(fault.kind, LoopFaultKind::RelayForgotten | LoopFaultKind::RelayBypassed);
-            fault.affects_delivery(scenario, engine)
-                && (start..=now).contains(&if is_handled { fault.handled_at() } else { fault.during.end })
+            let ends_at = if is_handled { fault.operator_reacts_at() } else { fault.during.end };
+            fault.affects_delivery(scenario, engine) && (start..=now).contains(&ends_at)
         };
         // A restart resets one replica's quota, so only its peers refuse the gauges. That hides no symptom
         // from these policies, because a backlog is either above its threshold anyway or undecided.
-        let sees_enough = |watch: &PolicyWatch| {
+        let sees_enough = |watch: &PolicyWithTarget| {
             use PolicyKind::{Absent, Backlog, Failures, Inactive, Latency};
             watch.engine != engine || matches!(watch.kind, Absent | Backlog | Failures | Inactive | Latency)
         };

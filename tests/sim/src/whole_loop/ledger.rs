@@ -43,7 +43,7 @@ impl ExportRecord {
 pub(super) struct Ledger(pub(super) Vec<Vec<ExportRecord>>);
 
 impl Ledger {
-    pub(super) fn export(&mut self, id: ExportId) -> &mut ExportRecord {
+    pub(super) fn export_mut(&mut self, id: ExportId) -> &mut ExportRecord {
         &mut self.0[id.engine][id.export]
     }
 

@@ -35,7 +35,7 @@ fn undo(target: &mut SimulatedTarget, delay: Seconds, now: Seconds) {
 
 /// Returns whether a DAG's jobs cannot fail now. That is so if a person has fixed the DAG, or if it is paused
 /// and has no running tasks.
-pub(super) fn is_quiet(
+pub(super) fn dag_cannot_fail(
     scenario: &LoopScenario,
     index: usize,
     target: &SimulatedTarget,

@@ -81,7 +81,7 @@ impl TelemetryNetwork {
         }
         for worker in (0..WORKERS).filter(|worker| now % settings.interval == settings.phases[*worker]) {
             let truth = std::mem::take(&mut engine.measurements[worker]);
-            let affects = |fault: &&LoopFault| fault.engine == index && fault.affects(worker);
+            let affects = |fault: &&LoopFault| fault.engine == index && fault.affects_worker(worker);
             let faults: Vec<&LoopFault> = scenario.active_faults(now).filter(affects).collect();
             let find = |kind| faults.iter().find(|fault| fault.kind == kind);
             let batch = self.exporters[index][worker].export(&truth, &faults, now);
@@ -126,30 +126,38 @@ impl TelemetryNetwork {
                 if let Some(relay) = self.relays.iter_mut().find(|relay| Some(relay.index) == via) {
                     relay.receive(request, now)
                 } else {
-                    for replica in replicas.iter_mut().filter(|replica| replica.is_addressed(scenario, now)) {
+                    for replica in
+                        replicas.iter_mut().filter(|replica| replica.is_reachable_by_clients(scenario, now))
+                    {
                         replica.receive(&request.client, request.token.as_ref(), &request, &mut self.ledger);
                     }
                     true
                 };
             if let Some(id) = id.filter(|_| has_arrived) {
-                self.ledger.export(id).arrived = Some(now);
+                self.ledger.export_mut(id).arrived = Some(now);
             }
         }
         for relay in &mut self.relays {
             relay.forward(scenario, replicas, &mut self.ledger, now);
         }
-        self.forget_relays(scenario, replicas, now);
+        self.deregister_dead_relays(scenario, replicas, now);
     }
 
     /// Simulates an operator deregistering a dead relay. Requests that are still sent to it then no longer
     /// count as lost.
-    fn forget_relays(&mut self, scenario: &LoopScenario, replicas: &mut [LoopReplica], now: Seconds) {
+    fn deregister_dead_relays(
+        &mut self,
+        scenario: &LoopScenario,
+        replicas: &mut [LoopReplica],
+        now: Seconds,
+    ) {
         for relay in &self.relays {
-            let is_forgotten =
-                |fault: &&LoopFault| fault.kind == LoopFaultKind::RelayForgotten && fault.is_handled(now);
+            let is_forgotten = |fault: &&LoopFault| {
+                fault.kind == LoopFaultKind::RelayForgotten && fault.has_operator_reacted(now)
+            };
             let Some(fault) = scenario.relay_faults(relay.index, now).find(is_forgotten) else { continue };
-            if !fault.is_handled(now - 1) {
-                replicas.iter_mut().for_each(|replica| replica.forget_relay(&relay.name));
+            if !fault.has_operator_reacted(now - 1) {
+                replicas.iter_mut().for_each(|replica| replica.deregister_relay(&relay.name));
             }
             for (engine, exports) in self.ledger.0.iter_mut().enumerate() {
                 // The windows of these exports are still open.

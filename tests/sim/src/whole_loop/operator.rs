@@ -4,7 +4,7 @@
 use super::{
     cluster::LoopCluster,
     fault::LoopFaultKind,
-    policy::{wanted_parameters, wanted_policies, wanted_targets},
+    policy::{scheduled_parameters, scheduled_policies, scheduled_targets},
     root::{self, OWNER, operator_key, other_operator_key},
     scenario::LoopScenario,
     time::{RUN, Seconds, WINDOW, wall_time},
@@ -40,7 +40,7 @@ impl SimulatedOperator {
         self.has_work |= cluster
             .running_replicas()
             .next()
-            .is_some_and(|(_, it)| wants_resume(scenario, it.cycle.state(), now));
+            .is_some_and(|(_, it)| should_send_resume(scenario, it.cycle.state(), now));
         if !self.has_work || self.submitted.is_some_and(|submitted| cluster.has_pending(submitted)) {
             return;
         }
@@ -84,14 +84,15 @@ impl SimulatedOperator {
         if wants_stop && !has_stops {
             return Some((OperatorAction::Stop { targets, mode: StopMode::Hold }, operator_key()));
         }
-        if !wants_stop && has_stops || wants_resume(scenario, state, now) {
+        if !wants_stop && has_stops || should_send_resume(scenario, state, now) {
             let seen = [(operator_key().public().id(), self.counter)].into();
             return Some((OperatorAction::Resume { targets, seen }, operator_key()));
         }
-        let (in_force, wanted) = (genesis.declared_policies(), wanted_policies(scenario, genesis.rules, now));
+        let (in_force, wanted) =
+            (genesis.declared_policies(), scheduled_policies(scenario, genesis.rules, now));
         let times = TimingChange::from_difference(
             &genesis.parameters,
-            &wanted_parameters(scenario, &genesis.parameters, now),
+            &scheduled_parameters(scenario, &genesis.parameters, now),
         );
         // A target gets another owner or key only after its removal, and only its owner's operator can add
         // it.
@@ -100,7 +101,7 @@ impl SimulatedOperator {
                 Some(known) => (&known.owner, known.agent) == (&target.owner, target.agent),
                 None => target.owner == OWNER,
             };
-        let all = wanted_targets(scenario, now);
+        let all = scheduled_targets(scenario, now);
         let own: Vec<Target> = all.iter().filter(is_own_step).cloned().collect();
         let (targets, key) = match TargetChange::from_difference(&genesis.targets, &own) {
             None if in_force == wanted && times.is_none() => {
@@ -122,7 +123,7 @@ impl SimulatedOperator {
 /// Returns whether the simulated operator should send a resume request now. That requires a policy template
 /// that has halted, or a target whose plans keep being undone. The fault that caused this must have ended,
 /// and enough of the run must remain for the request to take effect.
-fn wants_resume(scenario: &LoopScenario, state: &ReplicatedState, now: Seconds) -> bool {
+fn should_send_resume(scenario: &LoopScenario, state: &ReplicatedState, now: Seconds) -> bool {
     let is_contested =
         |index| state.target_view(index).is_some_and(|belief| belief.restraints.is_contested());
     let waits_for = [

@@ -110,7 +110,7 @@ impl PolicyKind {
 /// A policy, or one instance of a template, together with its dedicated target. The simulator calls this pair
 /// a watch.
 #[derive(Clone, Debug)]
-pub(super) struct PolicyWatch {
+pub(super) struct PolicyWithTarget {
     pub(super) kind: PolicyKind,
     pub(super) engine: usize,
     /// The index of the DAG that this policy watches, if the policy is an instance of a template.
@@ -132,7 +132,7 @@ pub(super) struct PolicyWatch {
     pub(super) setup: Setup,
 }
 
-impl PolicyWatch {
+impl PolicyWithTarget {
     /// Returns the name of the declared policy.
     pub(super) fn name(&self) -> String {
         format!("{:?}-{}", self.kind, self.engine)
@@ -280,10 +280,10 @@ fn indicator(engine: usize, metric: EngineMetric) -> Indicator {
 }
 
 /// Returns the policies that should be in force at this time, omitting those that the rules do not support.
-pub(super) fn wanted_policies(scenario: &LoopScenario, rules: Rules, now: Seconds) -> Vec<Policy> {
-    let is_allowed = |watch: &&PolicyWatch| watch.kind != PolicyKind::Inactive || rules == Rules::Three;
+pub(super) fn scheduled_policies(scenario: &LoopScenario, rules: Rules, now: Seconds) -> Vec<Policy> {
+    let is_allowed = |watch: &&PolicyWithTarget| watch.kind != PolicyKind::Inactive || rules == Rules::Three;
     let wanted = scenario.watches.iter().filter(|watch| watch.wanted.contains(&now)).filter(is_allowed);
-    let mut policies: Vec<Policy> = wanted.map(PolicyWatch::policy).collect();
+    let mut policies: Vec<Policy> = wanted.map(PolicyWithTarget::policy).collect();
     policies.dedup();
     let surplus = scenario.faults.iter().find(|fault| fault.kind.needs_surplus_policy());
     policies.extend(surplus.map(|fault| Policy {
@@ -298,8 +298,8 @@ pub(super) fn wanted_policies(scenario: &LoopScenario, rules: Rules, now: Second
 }
 
 /// Returns the targets that should exist at this time, sorted by name.
-pub(super) fn wanted_targets(scenario: &LoopScenario, now: Seconds) -> Vec<Target> {
-    let is_wanted = |watch: &&PolicyWatch| {
+pub(super) fn scheduled_targets(scenario: &LoopScenario, now: Seconds) -> Vec<Target> {
+    let is_wanted = |watch: &&PolicyWithTarget| {
         watch.kind != PolicyKind::Failures
             || watch.wanted.contains(&now) && !watch.setup.removed.contains(&now)
     };
@@ -310,7 +310,7 @@ pub(super) fn wanted_targets(scenario: &LoopScenario, now: Seconds) -> Vec<Targe
 }
 
 /// Returns `parameters` with the timing settings that should be in force at this time.
-pub(super) fn wanted_parameters(
+pub(super) fn scheduled_parameters(
     scenario: &LoopScenario,
     parameters: &Parameters,
     now: Seconds,
@@ -321,8 +321,8 @@ pub(super) fn wanted_parameters(
 
 pub(super) fn genesis(scenario: &LoopScenario) -> Genesis {
     let defaults = Parameters::defaults_for_rules(scenario.first_rules, Millis::from_secs(WINDOW));
-    let parameters = wanted_parameters(scenario, &defaults, 0);
-    Genesis::new(scenario.first_rules, parameters, wanted_targets(scenario, 0), Vec::new())
-        .with_policies(&wanted_policies(scenario, scenario.first_rules, 0))
+    let parameters = scheduled_parameters(scenario, &defaults, 0);
+    Genesis::new(scenario.first_rules, parameters, scheduled_targets(scenario, 0), Vec::new())
+        .with_policies(&scheduled_policies(scenario, scenario.first_rules, 0))
         .expect("the policies fit their targets")
 }

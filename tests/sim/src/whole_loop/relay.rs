@@ -119,7 +119,9 @@ impl SimulatedRelay {
             let is_cut = |fault: &LoopFault| {
                 fault.kind == LoopFaultKind::RelayCut && scenario.is_among_affected(index, fault.amount)
             };
-            if !replica.is_addressed(scenario, now) || scenario.relay_faults(self.index, now).any(is_cut) {
+            if !replica.is_reachable_by_clients(scenario, now)
+                || scenario.relay_faults(self.index, now).any(is_cut)
+            {
                 continue;
             }
             // A real relay sends only a few bodies at a time, so a backlog takes a while to drain.

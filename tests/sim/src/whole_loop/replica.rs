@@ -140,7 +140,7 @@ impl LoopReplica {
             observed: ConductCounts::default(),
             cycle,
         };
-        process.follow_policies();
+        process.update_monitor_selection();
         self.process = Some(process);
     }
 
@@ -177,7 +177,7 @@ impl LoopReplica {
     }
 
     /// Returns whether the replica is up and clients are configured with its address.
-    pub(super) fn is_addressed(&self, scenario: &LoopScenario, now: Seconds) -> bool {
+    pub(super) fn is_reachable_by_clients(&self, scenario: &LoopScenario, now: Seconds) -> bool {
         self.process.is_some()
             && !(self.index == scenario.weak && scenario.is_active(LoopFaultKind::ReplicaUntold, now))
     }
@@ -196,7 +196,7 @@ impl LoopReplica {
         };
         let Some(batch) = &request.batch else {
             for source in origins.possible_sources(client, token) {
-                monitor.note_undated_loss(&source, LossCause::RefusedBody, now, now);
+                monitor.record_undated_loss(&source, LossCause::RefusedBody, now, now);
             }
             return;
         };
@@ -206,7 +206,7 @@ impl LoopReplica {
             .for_each(|source| record(origins, client, source, named.contains(source), now));
         let is_accepted = monitor.ingest(batch, now).rejected.is_empty();
         if let Some(id) = request.id {
-            ledger.export(id).accepted_by.extend(is_accepted.then_some(self.index));
+            ledger.export_mut(id).accepted_by.extend(is_accepted.then_some(self.index));
         }
     }
 
@@ -216,7 +216,7 @@ impl LoopReplica {
         }
     }
 
-    pub(super) fn forget_relay(&mut self, relay: &str) {
+    pub(super) fn deregister_relay(&mut self, relay: &str) {
         if let Some(process) = &mut self.process {
             process.origins.forget_relay(relay, None);
         }
@@ -224,18 +224,18 @@ impl LoopReplica {
 
     /// Reports the windows that are due, and runs the control cycle's timers. If `received` is set, also
     /// signs a conduct statement saying that this replica received messages from those peers.
-    pub(super) fn tick(&mut self, received: Option<&[ReplicaIndex]>) {
+    pub(super) fn run_periodic_work(&mut self, received: Option<&[ReplicaIndex]>) {
         let (Some(process), now) = (&mut self.process, self.now.1) else { return };
         let ReplicaProcess { cycle, monitor, origins, reporting, status, observed, .. } = process;
         observed.extend(received.into_iter().flatten().map(|peer| (*peer, ConductCounter::Messages, 1)));
         status.progress.record_time(cycle.state().now().unwrap_or_default());
         status.expect_agents(cycle.state(), self.now.0);
-        monitor.note_running(now);
+        monitor.record_process_running(now);
         while let Some(window) = reporting.take_due_window(now) {
             if received.is_some() {
                 cycle.submit_conduct_statement(window, observed);
             }
-            monitor.note_relays(window, origins, now);
+            monitor.record_unconfirmed_deliveries(window, origins, now);
             if let (Ok(closed), false) = (monitor.close(window), self.is_clock_off) {
                 cycle.report(window, closed.summary, &closed.unseen, now);
             }
@@ -257,7 +257,7 @@ impl LoopReplica {
         process.cycle.commit(block);
         self.height += 1;
         self.poll(outputs);
-        self.follow_root(block);
+        self.start_epoch_if_ended(block);
     }
 
     /// Handles the outputs that are local to the replica, and appends the others to `outputs` with the
@@ -270,7 +270,7 @@ impl LoopReplica {
                 continue;
             }
             if let CycleOutput::Folded(folded) = &output {
-                folded.changes.iter().for_each(|change| process.apply(change));
+                folded.changes.iter().for_each(|change| process.apply_fold_change(change));
             } else if let CycleOutput::Decided(decided) = &output {
                 let ReplicaProcess { cycle, monitor, status, .. } = process;
                 status.blocked = blocked_policies::list_blocked_policies(
@@ -285,7 +285,7 @@ impl LoopReplica {
     }
 
     /// Starts the next epoch if this block has ended one.
-    fn follow_root(&mut self, last: &Block) {
+    fn start_epoch_if_ended(&mut self, last: &Block) {
         let Some(mut process) = self.process.take_if(|it| it.cycle.state().next_root().is_some()) else {
             return;
         };
@@ -302,7 +302,7 @@ impl LoopReplica {
         }
         (process.feed, process.status) = (self.new_feed(&cycle), StatusBuilder::new(self.now.0));
         process.cycle = cycle;
-        process.follow_policies();
+        process.update_monitor_selection();
         self.process = Some(process);
     }
 }
@@ -330,7 +330,7 @@ impl ReplicaProcess {
         news
     }
 
-    fn apply(&mut self, change: &FoldChange) {
+    fn apply_fold_change(&mut self, change: &FoldChange) {
         if let FoldChange::PlanLogged(plan) = change {
             self.feed.log_plan(Certified::clone(plan));
         } else if let FoldChange::PoliciesChanged(_) = change {
@@ -338,13 +338,13 @@ impl ReplicaProcess {
             self.feed.set_targets(state.genesis().present_targets().map(|(_, it)| it.id.clone()).collect());
             state.newest_plans().for_each(|plan| self.feed.insert_plan(Arc::clone(plan)));
             self.status.agent_seen.retain(|target, _| state.genesis().target_index(target).is_some());
-            self.follow_policies();
+            self.update_monitor_selection();
         } else if let FoldChange::WindowClosed(closed) = change {
             self.status.record_window(closed, self.cycle.state().genesis());
         }
     }
 
-    fn follow_policies(&mut self) {
+    fn update_monitor_selection(&mut self) {
         let state = self.cycle.state();
         self.named = state.genesis().named_sources().into_iter().cloned().collect();
         self.named.iter().for_each(|source| self.origins.register_named_source(source));

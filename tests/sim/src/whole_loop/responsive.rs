@@ -12,7 +12,7 @@ use super::{
     fault_effects::is_undisturbed,
     ledger::{ExportRecord, Ledger},
     policy::{
-        BACKLOG, COOLDOWN, FAILURES, FEW_JOBS, FEW_POLLERS, PolicyKind, PolicyWatch, SPAN,
+        BACKLOG, COOLDOWN, FAILURES, FEW_JOBS, FEW_POLLERS, PolicyKind, PolicyWithTarget, SPAN,
         VERIFY_FLEET_WITHIN,
     },
     scenario::LoopScenario,
@@ -50,7 +50,7 @@ pub(super) struct Deadline {
 pub(super) struct PolicyContext<'a> {
     pub(super) scenario: &'a LoopScenario,
     pub(super) ledger: &'a Ledger,
-    pub(super) watch: &'a PolicyWatch,
+    pub(super) watch: &'a PolicyWithTarget,
     pub(super) history: &'a [EngineSnapshot],
     /// The index of the policy in the scenario, which is also the index of its target.
     pub(super) index: usize,
@@ -83,7 +83,7 @@ impl Deadline {
         if target.unobserved_since.is_some() || target.moved == Some(now) {
             self.due = self.due.max(now + COOLDOWN * 5 / 4);
         }
-        let changed = situation.competing_watches().filter_map(|rival| targets[rival].answered).max();
+        let changed = situation.competing_instances().filter_map(|rival| targets[rival].answered).max();
         self.due = self.due.max(changed.map_or(0, |changed| changed + VERIFY_FLEET_WITHIN + WINDOW));
         let obstructs = |it: &LoopFault| {
             it.blocks_plans(scenario, index, now) || it.hides_telemetry(scenario, ledger, watch.engine, now)
@@ -163,7 +163,7 @@ impl Deadline {
 impl PolicyContext<'_> {
     /// Returns the indices of the template's other instances, if `changing_at_once` lets only one instance
     /// change its target at a time.
-    fn competing_watches(&self) -> impl Iterator<Item = usize> {
+    fn competing_instances(&self) -> impl Iterator<Item = usize> {
         self.scenario
             .template_instances_of(self.index)
             .filter(|dag| self.watch.setup.is_limited && *dag != self.index)
@@ -179,7 +179,7 @@ impl PolicyContext<'_> {
             scenario.watches[*rival].setup.holder != TargetOwnership::Own
                 || scenario.faults_of(*rival, LoopFaultKind::Unreadable).next().is_some()
         };
-        let stuck = self.competing_watches().filter(is_stuck).count() as u64;
+        let stuck = self.competing_instances().filter(is_stuck).count() as u64;
         let resumes = [LoopFaultKind::Stop, LoopFaultKind::Controller, LoopFaultKind::MassUndo];
         let is_resumed = |fault: &&LoopFault| resumes.contains(&fault.kind) && fault.during.end <= self.now;
         let turns = 1 + scenario.faults.iter().filter(is_resumed).count() as u64;
@@ -252,7 +252,7 @@ impl PolicyContext<'_> {
             PolicyKind::FewCompletions => self.watch.hold + gap,
             PolicyKind::FewJobs => SPAN,
             PolicyKind::Scale => SPAN + 2 * gap,
-            PolicyKind::Stall => 3 * self.longest_pause().max(gap),
+            PolicyKind::Stall => 3 * self.longest_completion_gap().max(gap),
         };
         // A counter needs two samples after a restart.
         own + 2 * gap + PIPELINE_LATENCY + self.max_slot_wait()
@@ -260,7 +260,7 @@ impl PolicyContext<'_> {
 
     /// Returns the longest time between two exports with completed jobs. The stall detector defines a stall
     /// relative to that time.
-    fn longest_pause(&self) -> Seconds {
+    fn longest_completion_gap(&self) -> Seconds {
         let (mut totals, mut busy) = ([0; WORKERS], Vec::new());
         let is_cumulative = self.scenario.engines[self.watch.engine].temporality == Temporality::Cumulative;
         for export in self.ledger.exports_between(self.watch.engine, 0, self.now) {

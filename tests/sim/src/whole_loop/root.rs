@@ -82,17 +82,17 @@ pub(super) fn first_root(genesis: &Genesis, replicas: usize) -> VerifiedRoot {
 
 /// Returns the envelope of the next root, with the same replicas and rules 3.
 pub(super) fn next_root_envelope(before: &VerifiedRoot) -> Vec<u8> {
-    let root = successor(before);
+    let root = next_epoch_root(before);
     sign(&root, root.replicas.len())
 }
 
 /// Returns the envelope of a standby root: a pre-signed next root that switches the protocol to PBFT when the
 /// cluster-wide threat level calls for it.
 pub(super) fn standby_root_envelope(before: &VerifiedRoot) -> Vec<u8> {
-    sign(&Root { protocol: Protocol::Pbft, standby: true, ..successor(before) }, 0)
+    sign(&Root { protocol: Protocol::Pbft, standby: true, ..next_epoch_root(before) }, 0)
 }
 
-fn successor(before: &VerifiedRoot) -> Root {
+fn next_epoch_root(before: &VerifiedRoot) -> Root {
     let committee = before.committee();
     let mut root = Root {
         v: 2,

@@ -6,7 +6,7 @@ use strum::VariantArray as _;
 use super::{
     engine::{DAGS, EngineIncident, WORKERS},
     fault::{LoopFault, LoopFaultKind},
-    policy::{PolicyKind, PolicyWatch},
+    policy::{PolicyKind, PolicyWithTarget},
     setup::Setup,
     time::{RUN, Seconds, WINDOW},
 };
@@ -77,7 +77,7 @@ pub(super) struct LoopScenario {
     /// The time from a command's submission to its commit.
     pub(super) log_latency: Seconds,
     pub(super) engines: Vec<ExportSettings>,
-    pub(super) watches: Vec<PolicyWatch>,
+    pub(super) watches: Vec<PolicyWithTarget>,
     pub(super) incidents: Vec<EngineIncident>,
     pub(super) faults: Vec<LoopFault>,
 }
@@ -124,7 +124,7 @@ impl LoopScenario {
     }
 
     pub(super) fn add_policy(&mut self, kind: PolicyKind, engine: usize, random: &mut Stream) {
-        let watch = PolicyWatch {
+        let watch = PolicyWithTarget {
             kind,
             engine,
             dag: 0,
@@ -137,7 +137,7 @@ impl LoopScenario {
             setup: Setup::default(),
         };
         let instances = if kind == PolicyKind::Failures { DAGS } else { 1 };
-        self.watches.extend((0..instances).map(|dag| PolicyWatch { dag, ..watch.clone() }));
+        self.watches.extend((0..instances).map(|dag| PolicyWithTarget { dag, ..watch.clone() }));
         if random.chance(600) {
             // The stall detector learns from its first 20 windows with completions.
             let start = random.between(if kind == PolicyKind::Stall { 250 } else { 100 }, 350);
@@ -182,7 +182,7 @@ impl LoopScenario {
             watch.expect("at most one of an engine's policies is a template").wanted =
                 if random.chance(700) { start..RUN } else { 0..start };
         } else if kind == LoopFaultKind::TargetChange {
-            let is_fleet = |watch: &PolicyWatch| watch.kind == PolicyKind::Failures;
+            let is_fleet = |watch: &PolicyWithTarget| watch.kind == PolicyKind::Failures;
             if !self.watches.iter().any(is_fleet) {
                 self.add_policy(PolicyKind::Failures, engine, random);
             }
@@ -225,7 +225,7 @@ impl LoopScenario {
     /// Returns the indices of all instances of the template that the policy at `index` belongs to. The range
     /// is empty if that policy is not a template instance.
     pub(super) fn template_instances_of(&self, index: usize) -> Range<usize> {
-        let PolicyWatch { kind, dag, .. } = self.watches[index];
+        let PolicyWithTarget { kind, dag, .. } = self.watches[index];
         if kind == PolicyKind::Failures { index - dag..index - dag + DAGS } else { 0..0 }
     }
 
@@ -254,7 +254,7 @@ impl LoopScenario {
     /// Returns the relay to which an engine sends at this time.
     pub(super) fn relay_of(&self, engine: usize, now: Seconds) -> Option<usize> {
         let is_bypassed =
-            |fault: &LoopFault| fault.kind == LoopFaultKind::RelayBypassed && fault.is_handled(now);
+            |fault: &LoopFault| fault.kind == LoopFaultKind::RelayBypassed && fault.has_operator_reacted(now);
         self.engines[engine].relay.filter(|relay| !self.relay_faults(*relay, now).any(is_bypassed))
     }
 

@@ -90,8 +90,11 @@ impl LoopScenario {
             [Kind::WrongInitial, Kind::Controller, Kind::Unreadable, Kind::Unchangeable, Kind::NotServed];
         let is_single = matches!(kind, Kind::ResumingPolicy | Kind::TightLimits)
             || (kind == Kind::NewTimes || takes_any.contains(&kind)) && random.chance(400);
-        fault.watch =
-            if is_single { self.lose_pollers(fault.engine, random) } else { self.break_dags(&fault, random) };
+        fault.watch = if is_single {
+            self.add_poller_loss(fault.engine, random)
+        } else {
+            self.break_dags(&fault, random)
+        };
         let lasts_to_end = kind == Kind::Unreadable && random.chance(400);
         if lasts_to_end || kind == Kind::FixAndResume {
             fault.during = if lasts_to_end { random.between(50, 150) } else { 50 }..RUN;
@@ -106,11 +109,11 @@ impl LoopScenario {
             let during = start..start + random.between(20, 250);
             self.faults.push(LoopFault { kind: Kind::AgentDown, during, ..fault });
         }
-        self.adapt_watches(&fault, random);
+        self.adapt_policies_to_fault(&fault, random);
         self.faults.push(fault);
     }
 
-    fn adapt_watches(&mut self, fault: &LoopFault, random: &mut Stream) {
+    fn adapt_policies_to_fault(&mut self, fault: &LoopFault, random: &mut Stream) {
         use LoopFaultKind as Kind;
         let (kind, fleet): (_, Vec<usize>) = (fault.kind, self.template_instances_of(fault.watch).collect());
         let is_limited = kind == Kind::LimitedOutage
@@ -151,7 +154,7 @@ impl LoopScenario {
     }
 
     /// Returns the index of an engine's first policy of this kind. Adds such a policy if there is none.
-    fn find_or_add(&mut self, kind: PolicyKind, engine: usize, random: &mut Stream) -> usize {
+    fn find_or_add_policy(&mut self, kind: PolicyKind, engine: usize, random: &mut Stream) -> usize {
         let found = self.watches.iter().position(|watch| watch.kind == kind && watch.engine == engine);
         found.unwrap_or_else(|| {
             let next = self.watches.len();
@@ -162,10 +165,10 @@ impl LoopScenario {
 
     /// Adds an incident in which an engine loses its pollers (threads that fetch jobs), which no plan can
     /// fix. Returns the index of the policy that detects it.
-    fn lose_pollers(&mut self, engine: usize, random: &mut Stream) -> usize {
+    fn add_poller_loss(&mut self, engine: usize, random: &mut Stream) -> usize {
         let during = random.between(60, 120)..RUN;
         self.incidents.push(EngineIncident { kind: IncidentKind::PollersLost, engine, during });
-        self.find_or_add(PolicyKind::FewPollers, engine, random)
+        self.find_or_add_policy(PolicyKind::FewPollers, engine, random)
     }
 
     /// Makes one DAG or all DAGs fail, and returns the index of the template instance for a failing DAG. It
@@ -183,6 +186,6 @@ impl LoopScenario {
                 during: start..RUN,
             });
         }
-        self.find_or_add(PolicyKind::Failures, engine, random) + own
+        self.find_or_add_policy(PolicyKind::Failures, engine, random) + own
     }
 }

@@ -11,7 +11,7 @@ use super::{
     fault_effects::is_undisturbed,
     ledger::{ExportRecord, Ledger},
     network::ARRIVAL_DEADLINE,
-    policy::{BACKLOG, FAILURES, FEW_JOBS, FEW_POLLERS, PolicyKind, PolicyWatch, SPAN},
+    policy::{BACKLOG, FAILURES, FEW_JOBS, FEW_POLLERS, PolicyKind, PolicyWithTarget, SPAN},
     scenario::{ExportSettings, LoopScenario},
     time::{Seconds, WINDOW, window_end},
 };
@@ -45,10 +45,10 @@ pub(super) enum Exception {
 
 /// A plan's reason, with the context needed to check it against the ground truth.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PlanClaim<'a> {
+pub(super) struct StatedPlanReason<'a> {
     pub(super) scenario: &'a LoopScenario,
     pub(super) ledger: &'a Ledger,
-    pub(super) watch: &'a PolicyWatch,
+    pub(super) watch: &'a PolicyWithTarget,
     /// The end of the window on which the plan was decided.
     pub(super) end: Seconds,
     /// The last time at which the cluster ran rules version 2, if it ever did.
@@ -61,8 +61,8 @@ pub(super) struct PlanClaim<'a> {
 }
 
 /// The samples against which a plan's stated reason is checked, adjusted for at most one [`Exception`].
-struct ClaimSamples<'a> {
-    claim: PlanClaim<'a>,
+struct ReasonSamples<'a> {
+    claim: StatedPlanReason<'a>,
     settings: &'a ExportSettings,
     exception: Option<Exception>,
     /// The exports before the end of the window on which the plan was decided, oldest first.
@@ -79,11 +79,11 @@ struct ExportSample<'a> {
     is_optional: bool,
 }
 
-impl<'a> PlanClaim<'a> {
+impl<'a> StatedPlanReason<'a> {
     /// Returns whether the plan's stated reason was true, allowing for `exception` if one is given.
     pub(super) fn was_true(self, exception: Option<Exception>) -> bool {
-        let (watch, view) = (self.watch, self.samples_under(exception));
-        let gap = if self.has_interval_of_rules_2() { WINDOW } else { view.settings.usual_silence() };
+        let (watch, view) = (self.watch, self.samples_for_exception(exception));
+        let gap = if self.may_use_old_interval() { WINDOW } else { view.settings.usual_silence() };
         let allowed = (gap * u64::from(watch.milli_intervals)).div_ceil(1_000);
         let has_waiting = |end, jobs| view.max_sum(end, |it| it.queue) >= jobs;
         match watch.kind {
@@ -119,7 +119,7 @@ impl<'a> PlanClaim<'a> {
 
     /// Returns whether the loop may still use an export interval that it learned under rules version 2. If
     /// the workers export at different times, that interval is the shorter gap between their exports.
-    fn has_interval_of_rules_2(self) -> bool {
+    fn may_use_old_interval(self) -> bool {
         let delivered = |upgraded| {
             let exports = self.ledger.exports_between(self.watch.engine, upgraded, self.end).iter();
             exports.filter(|it| it.is_delivered(self.scenario)).count()
@@ -129,7 +129,7 @@ impl<'a> PlanClaim<'a> {
             && self.upgraded.is_some_and(|upgraded| delivered(upgraded) <= 2 * WORKERS)
     }
 
-    fn samples_under(self, exception: Option<Exception>) -> ClaimSamples<'a> {
+    fn samples_for_exception(self, exception: Option<Exception>) -> ReasonSamples<'a> {
         let hides = matches!(exception, Some(Exception::HiddenRequests | Exception::FalseTime));
         let sample = |export: &'a ExportRecord| {
             let is_believed = exception == Some(Exception::FalseTime)
@@ -142,11 +142,11 @@ impl<'a> PlanClaim<'a> {
         let exports = self.ledger.exports_between(self.watch.engine, 0, self.end).iter();
         let mut samples: Vec<_> = exports.map(sample).filter(|sample| sample.at < self.end).collect();
         samples.sort_by_key(|sample| sample.at);
-        ClaimSamples { claim: self, settings: &self.scenario.engines[self.watch.engine], exception, samples }
+        ReasonSamples { claim: self, settings: &self.scenario.engines[self.watch.engine], exception, samples }
     }
 }
 
-impl<'a> ClaimSamples<'a> {
+impl<'a> ReasonSamples<'a> {
     /// Returns the samples in the `span` seconds before `end`.
     fn samples_before(&self, end: Seconds, span: Seconds) -> &[ExportSample<'a>] {
         let [start, end] =
@@ -277,7 +277,7 @@ impl<'a> ClaimSamples<'a> {
     /// Returns whether the loop had every worker's newest export when this window closed, and no reason to
     /// suspect a loss.
     fn has_complete_data(&self, end: Seconds) -> bool {
-        let PlanClaim { scenario, ledger, watch, .. } = self.claim;
+        let StatedPlanReason { scenario, ledger, watch, .. } = self.claim;
         let has_newest = |worker| {
             // A counter that exported in an earlier window counts only as a range.
             let span = if watch.kind == PolicyKind::FewCompletions { WINDOW } else { self.settings.interval };

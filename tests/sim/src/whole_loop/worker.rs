@@ -22,7 +22,7 @@ use quorate_documents::{
 };
 use quorate_execute::agent::{
     AgentState, AgentStep, ApplyGoal, DecisionInputs, Freshness, HeadHighWaterMark, IdleReason, PlanProgress,
-    ReceiptDetails, TrustConfig, decide_next_step, entry_of,
+    ReceiptDetails, TrustConfig, decide_next_step, find_head_entry,
 };
 use quorate_knowledge::log::command::ControlCommand;
 use quorate_types::{CycleNumber, Millis, Shard, TargetId};
@@ -111,7 +111,7 @@ impl AgentWorkerModel {
     }
 
     /// Executes the steps that the production agent logic selects for this target, until none remain.
-    pub(super) fn act(
+    pub(super) fn run_steps(
         &mut self,
         round: WorkerContext<'_>,
         target: &mut SimulatedTarget,
@@ -126,7 +126,7 @@ impl AgentWorkerModel {
                 DecisionInputs { head, plan: plan.as_deref(), observed, freshness, monotonic, wall };
             match decide_next_step(&self.trust, &self.memory, &situation) {
                 AgentStep::Fetch { seq, .. } => {
-                    plan = Some(self.fetch(cluster, seq)?);
+                    plan = Some(self.fetch_plan(cluster, seq)?);
                     continue;
                 }
                 AgentStep::Read(_) => {
@@ -159,7 +159,7 @@ impl AgentWorkerModel {
         None
     }
 
-    fn fetch(&self, cluster: &LoopCluster, seq: CycleNumber) -> Option<Vec<u8>> {
+    fn fetch_plan(&self, cluster: &LoopCluster, seq: CycleNumber) -> Option<Vec<u8>> {
         let before = CycleNumber::new(seq.number().saturating_sub(1));
         cluster.running_replicas().find_map(|(_, process)| {
             let plans = process.feed.plans_after(&self.trust.target, before)?;
@@ -200,7 +200,7 @@ impl AgentWorkerModel {
             return None;
         }
         let change = AgentChange { watch: self.watch, seq: plan.document().seq, before, is_rollback };
-        target.state = aim.state_in(plan.document());
+        target.state = aim.target_state_for(plan.document());
         target.planned = (!is_rollback).then_some((round.now, before));
         target.answered = Some(round.now);
         let progress = if is_rollback {
@@ -234,7 +234,8 @@ impl AgentWorkerModel {
     }
 
     fn record_observation(&mut self, round: WorkerContext<'_>, found: TargetReadResult) {
-        let Some(entry) = round.head.and_then(|head| entry_of(head.document(), &self.trust.target)) else {
+        let Some(entry) = round.head.and_then(|head| find_head_entry(head.document(), &self.trust.target))
+        else {
             return;
         };
         let before = self.observation.replace(TargetObservation {

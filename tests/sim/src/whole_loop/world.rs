@@ -17,7 +17,7 @@ use super::{
     root::{OWNER, agent_key},
     scenario::LoopScenario,
     setup::TargetOwnership,
-    sound::{Exception, PlanClaim},
+    sound::{Exception, StatedPlanReason},
     status::{self, LoopStatus, Obstacle},
     summary::{CoverageEvent, LoopOutcome},
     target::SimulatedTarget,
@@ -109,7 +109,7 @@ impl LoopWorld<'_, '_> {
     fn step(&mut self) -> Result<(), String> {
         let (scenario, now) = (self.scenario, self.now);
         for fault in scenario.faults.iter().filter(|fault| fault.during.start == now) {
-            self.count(CoverageEvent::Fault(fault.kind));
+            self.count_coverage(CoverageEvent::Fault(fault.kind));
         }
         manual_changes::step(scenario, &mut self.targets, now);
         self.cluster.replicas.iter_mut().for_each(|replica| replica.apply_faults(scenario, now));
@@ -127,11 +127,11 @@ impl LoopWorld<'_, '_> {
             self.observe(replica, &output)?;
         }
         self.check_standby_root()?;
-        self.follow_targets();
+        self.update_target_tracking();
         for change in self.agent.step(scenario, &mut self.targets, &mut self.cluster, now) {
             self.containment.check(scenario, &mut self.targets, change, now)?;
             if change.is_rollback {
-                self.count(CoverageEvent::StaleRollback);
+                self.count_coverage(CoverageEvent::StaleRollback);
             }
         }
         self.operator.step(scenario, &mut self.cluster, now);
@@ -145,7 +145,7 @@ impl LoopWorld<'_, '_> {
         if !has_switched || self.counts.contains_key(&CoverageEvent::StandbySwitch) {
             return Ok(());
         }
-        self.count(CoverageEvent::StandbySwitch);
+        self.count_coverage(CoverageEvent::StandbySwitch);
         // A replica with a wrong clock withholds its reports, which is the pattern `lagging`.
         let is_threat = |it: &LoopFault| {
             [LoopFaultKind::ReplicaDown, LoopFaultKind::ReplicaClock].contains(&it.kind)
@@ -158,7 +158,7 @@ impl LoopWorld<'_, '_> {
 
     /// Records for each target whether the cluster has it, and whether the agent is both authorized and able
     /// to serve it.
-    fn follow_targets(&mut self) {
+    fn update_target_tracking(&mut self) {
         let (scenario, now) = (self.scenario, self.now);
         if let Some((_, process)) = self.cluster.running_replicas().next() {
             let (state, key) = (process.cycle.state(), agent_key().public());
@@ -216,7 +216,8 @@ impl LoopWorld<'_, '_> {
             if watch.engine == engine && watch.kind == PolicyKind::Scale {
                 controls.slots = target.state.amount().unwrap_or(SLOTS);
             } else if watch.engine == engine && watch.kind == PolicyKind::Failures {
-                controls.quiet[watch.dag] = manual_changes::is_quiet(self.scenario, index, target, self.now);
+                controls.quiet[watch.dag] =
+                    manual_changes::dag_cannot_fail(self.scenario, index, target, self.now);
             }
         }
         controls
@@ -258,8 +259,8 @@ impl LoopWorld<'_, '_> {
             self.targets[index].decided += 1;
             let (watch, slots) = (&scenario.watches[index], before.amount().zip(after.amount()));
             let (ledger, upgraded) = (&self.network.ledger, self.upgraded);
-            let claim = PlanClaim { scenario, ledger, watch, end, upgraded, slots, answered_until: 0 };
-            let fresh = PlanClaim {
+            let claim = StatedPlanReason { scenario, ledger, watch, end, upgraded, slots, answered_until: 0 };
+            let fresh = StatedPlanReason {
                 answered_until: self.containment.handled_until(index, &self.targets[index]),
                 ..claim
             };
@@ -269,17 +270,17 @@ impl LoopWorld<'_, '_> {
                 && !Exception::VARIANTS.iter().any(|it| fresh.was_true(Some(*it)));
             self.containment.record_plan(scenario, index, plan, is_repeated, self.now);
             if plan.reason == PlanReason::Rollback && self.have_failures_risen(index) {
-                self.count(CoverageEvent::Rollback);
+                self.count_coverage(CoverageEvent::Rollback);
             } else if claim.was_true(None) {
-                self.count(CoverageEvent::Plan(watch.kind));
+                self.count_coverage(CoverageEvent::Plan(watch.kind));
                 if slots.is_some_and(|(before, after)| after < before) {
-                    self.count(CoverageEvent::ScaleDown);
+                    self.count_coverage(CoverageEvent::ScaleDown);
                 }
             } else if let Some(exception) = Exception::VARIANTS.iter().find(|it| claim.was_true(Some(**it))) {
                 self.trace_line(|| {
                     format!("its reason was false, which no replica could detect: {exception:?}")
                 });
-                self.count(CoverageEvent::Excused(*exception));
+                self.count_coverage(CoverageEvent::Excused(*exception));
             } else {
                 return Err(format!(
                     "not sound: the reason to change {} from {before} to {after} was false",
@@ -308,18 +309,18 @@ impl LoopWorld<'_, '_> {
         let (scenario, now) = (self.scenario, self.now);
         let mut statuses: Vec<LoopStatus> = Vec::new();
         if now % WINDOW == WINDOW - 1 {
-            self.follow_policies();
+            self.update_active_policies();
             statuses.extend(
                 self.cluster.running_replicas().map(|running| status::read(&self.cluster, running, now)),
             );
         }
         for status in &statuses {
-            self.count(if status.is_full { CoverageEvent::Full } else { CoverageEvent::NotFull });
+            self.count_coverage(if status.is_full { CoverageEvent::Full } else { CoverageEvent::NotFull });
             for obstacle in &status.obstacles {
                 if matches!(obstacle, Obstacle::Faulty(_, TargetFault::Contested)) {
-                    self.count(CoverageEvent::Contested);
+                    self.count_coverage(CoverageEvent::Contested);
                 } else if matches!(obstacle, Obstacle::Halted(_)) {
-                    self.count(CoverageEvent::Halted);
+                    self.count_coverage(CoverageEvent::Halted);
                 }
             }
             if !status.obstacles.is_empty() {
@@ -364,7 +365,7 @@ impl LoopWorld<'_, '_> {
     }
 
     /// Records which policies are currently in force.
-    fn follow_policies(&mut self) {
+    fn update_active_policies(&mut self) {
         let Some((_, process)) = self.cluster.running_replicas().next() else { return };
         let genesis = process.cycle.state().genesis();
         if genesis.rules != Rules::Three {
@@ -383,7 +384,7 @@ impl LoopWorld<'_, '_> {
         }
     }
 
-    fn count(&mut self, what: CoverageEvent) {
+    fn count_coverage(&mut self, what: CoverageEvent) {
         *self.counts.entry(what).or_default() += 1;
     }
 
@@ -420,7 +421,7 @@ impl LoopWorld<'_, '_> {
         } else if let FoldChange::Target { target, fact } = change {
             self.trace_line(|| format!("{target}: {fact:?}"));
             if matches!(**fact, TargetFact::PlanWithdrawn(_)) {
-                self.count(CoverageEvent::Withdrawn);
+                self.count_coverage(CoverageEvent::Withdrawn);
             }
         } else if let FoldChange::PoliciesChanged(_) = change {
             self.trace_line(|| "new policies or targets".to_owned());

@@ -37,7 +37,7 @@ impl ConsensusWorld<'_> {
     /// commands instead of carrying the commands.
     pub(super) fn send(&mut self, letter: &SimMessage) {
         let SimMessage { from, to, .. } = *letter;
-        let Some(mut message) = self.outline(letter) else { return self.post(letter) };
+        let Some(mut message) = self.compact_proposal(letter) else { return self.transmit(letter) };
         if let (Some(trick), BatchMessage::Outline(outline)) = (self.batch_attack_of(from), &mut message) {
             let run = &mut outline.runs[0];
             match trick {
@@ -50,7 +50,7 @@ impl ConsensusWorld<'_> {
         self.post_batch_message(from, to, &message);
     }
 
-    fn outline(&mut self, letter: &SimMessage) -> Option<BatchMessage> {
+    fn compact_proposal(&mut self, letter: &SimMessage) -> Option<BatchMessage> {
         let WirePayload::Consensus(message) = &letter.words else { return None };
         let is_for_honest = self.scenario.is_honest(letter.to);
         let (batches, now) = self.batches_of(letter.from)?;
@@ -61,7 +61,10 @@ impl ConsensusWorld<'_> {
     fn post_batch_message(&mut self, from: ReplicaIndex, to: ReplicaIndex, message: &BatchMessage) {
         let bytes = borsh::to_vec(message).expect("writing to memory does not fail");
         for delay_ms in self.network.delays_ms(self.now_ms, from, to) {
-            self.push(self.now_ms + delay_ms, WorldEvent::BatchMessage { from, to, bytes: bytes.clone() });
+            self.schedule_event(
+                self.now_ms + delay_ms,
+                WorldEvent::BatchMessage { from, to, bytes: bytes.clone() },
+            );
         }
     }
 
@@ -127,7 +130,7 @@ impl ConsensusWorld<'_> {
         }
     }
 
-    pub(super) fn forget_batches(&mut self, replica: ReplicaIndex, committed: &Block) {
+    pub(super) fn release_committed_batches(&mut self, replica: ReplicaIndex, committed: &Block) {
         if let Some((batches, now)) = self.batches_of(replica) {
             batches.record_commit(now, committed);
         }
@@ -137,7 +140,7 @@ impl ConsensusWorld<'_> {
         let Some((batches, now)) = self.batches_of(me) else { return };
         batches.handle_timer(now);
         if let Some(due) = batches.next_timeout() {
-            self.push(due.as_millis(), WorldEvent::BatchTimer(me));
+            self.schedule_event(due.as_millis(), WorldEvent::BatchTimer(me));
         }
         while let Some(output) = self.batches_of(me).and_then(|(batches, _)| batches.poll_output()) {
             match output {
@@ -147,7 +150,7 @@ impl ConsensusWorld<'_> {
                 BatchOutput::Ask(to, missing) => self.post_batch_message(me, to, &missing),
                 BatchOutput::Answer(to, whole) => {
                     *self.faults.entry("proposal sent again whole").or_default() += 1;
-                    self.post(&SimMessage { from: me, to, words: whole.into(), mark: None });
+                    self.transmit(&SimMessage { from: me, to, words: whole.into(), mark: None });
                 }
                 BatchOutput::Refuse(_, InputRejection::BatchMissing) => {
                     *self.faults.entry("batch missing").or_default() += 1;

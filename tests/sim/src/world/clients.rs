@@ -98,7 +98,7 @@ impl ConsensusWorld<'_> {
             if let Some(answer) = answer {
                 self.invariants.record_receipt(&answer.envelope);
                 let event = WorldEvent::HandIn { command: answer.command, at: answer.at };
-                self.push(self.now_ms + answer.after_ms, event);
+                self.schedule_event(self.now_ms + answer.after_ms, event);
             }
         }
     }

@@ -105,7 +105,7 @@ impl ConsensusWorld<'_> {
             ScenarioFault::SyncFails { replica } => self.with_disk(replica, SimDisk::fail_next_sync),
             ScenarioFault::Full { replica, for_ms } => {
                 self.with_disk(replica, |disk| disk.set_full(true));
-                self.push(self.now_ms + for_ms, WorldEvent::DiskFreed(replica));
+                self.schedule_event(self.now_ms + for_ms, WorldEvent::DiskFreed(replica));
             }
             ScenarioFault::Copy { replica } => self.with_disk(replica, SimDisk::take_backup),
             ScenarioFault::Damage { replica, damage, away_ms } => {
@@ -117,7 +117,7 @@ impl ConsensusWorld<'_> {
                     DiskDamage::OlderCopy => self.with_disk(replica, SimDisk::restore_backup),
                     DiskDamage::Gone => drop(self.gone.insert(replica)),
                 }
-                self.push(self.now_ms + away_ms, WorldEvent::Restart(replica));
+                self.schedule_event(self.now_ms + away_ms, WorldEvent::Restart(replica));
             }
             ScenarioFault::Cut { .. }
             | ScenarioFault::Partition { .. }
@@ -143,7 +143,7 @@ impl ConsensusWorld<'_> {
 
     pub(super) fn cut(&mut self, from: ReplicaIndex, to: ReplicaIndex, for_ms: u64) {
         self.network.cut(from, to);
-        self.push(self.now_ms + for_ms, WorldEvent::Mend { from, to });
+        self.schedule_event(self.now_ms + for_ms, WorldEvent::Mend { from, to });
     }
 
     pub(super) fn restore_link(&mut self, from: ReplicaIndex, to: ReplicaIndex) {
@@ -156,8 +156,8 @@ impl ConsensusWorld<'_> {
     pub(super) fn schedule_connection(&mut self, one: ReplicaIndex, other: ReplicaIndex) {
         if one != other && self.network.is_link_up(one, other) && self.network.is_link_up(other, one) {
             let spread = (index_as_u64(one) * 7 + index_as_u64(other) * 3) % RECONNECT_MS;
-            self.push(self.now_ms + 1 + spread, WorldEvent::Connect { at: one, peer: other });
-            self.push(self.now_ms + 1 + spread, WorldEvent::Connect { at: other, peer: one });
+            self.schedule_event(self.now_ms + 1 + spread, WorldEvent::Connect { at: one, peer: other });
+            self.schedule_event(self.now_ms + 1 + spread, WorldEvent::Connect { at: other, peer: one });
         }
     }
 
@@ -185,7 +185,7 @@ impl ConsensusWorld<'_> {
             Err(_) if node.disk().has_failed() => {
                 // Keep restarting the replica until its disk works.
                 node.crash(Crash::Process);
-                self.push(self.now_ms + RESTART_MS, WorldEvent::Restart(replica));
+                self.schedule_event(self.now_ms + RESTART_MS, WorldEvent::Restart(replica));
                 return;
             }
             Err(error) => {
@@ -208,7 +208,7 @@ impl ConsensusWorld<'_> {
         self.trace.event(self.now_ms, &[16, index_as_u64(replica)], || format!("{replica} crashes: {why}"));
         *self.faults.entry(why).or_default() += 1;
         let away_ms = self.downtime_ms.remove(&replica);
-        self.push(self.now_ms + away_ms.unwrap_or(RESTART_MS), WorldEvent::Restart(replica));
+        self.schedule_event(self.now_ms + away_ms.unwrap_or(RESTART_MS), WorldEvent::Restart(replica));
     }
 
     /// Ends all faults: restores the links, restarts the replicas, and resubmits the client commands that a
@@ -246,10 +246,13 @@ impl ConsensusWorld<'_> {
         self.waiting = Some(kept.map(|submitted| submitted.command.digest()).collect());
         self.remove_committed();
         let judged_ms = self.now_ms + liveness_bound_ms(self.scenario.replicas);
-        self.push(judged_ms, WorldEvent::Judge);
+        self.schedule_event(judged_ms, WorldEvent::Judge);
         // Control cycles submit commands until the telemetry ends, and those commands get the same time
         // bound.
         let last_ms = self.scenario.telemetry.as_ref().map_or(0, |telemetry| telemetry.end_ms());
-        self.push(judged_ms.max(last_ms) + liveness_bound_ms(self.scenario.replicas), WorldEvent::Judge);
+        self.schedule_event(
+            judged_ms.max(last_ms) + liveness_bound_ms(self.scenario.replicas),
+            WorldEvent::Judge,
+        );
     }
 }

@@ -45,7 +45,7 @@ impl ConsensusWorld<'_> {
     /// Starts the deadline of the newest submitted command.
     pub(super) fn start_deadline(&mut self) {
         if let Some(deadline_ms) = self.scenario.stress.and_then(Stress::deadline_ms) {
-            self.push(self.now_ms + deadline_ms, WorldEvent::Deadline(self.submitted.len() - 1));
+            self.schedule_event(self.now_ms + deadline_ms, WorldEvent::Deadline(self.submitted.len() - 1));
         }
     }
 
@@ -82,7 +82,7 @@ impl ConsensusWorld<'_> {
             }
         }
         if self.now_ms + TOP_UP_MS < self.scenario.heal_ms {
-            self.push(self.now_ms + TOP_UP_MS, WorldEvent::Overload);
+            self.schedule_event(self.now_ms + TOP_UP_MS, WorldEvent::Overload);
         }
     }
 
@@ -129,11 +129,11 @@ impl ConsensusWorld<'_> {
             self.events.retain(|_, event| !matches!(event, WorldEvent::Judge));
             for number in 0..PROBES {
                 let at_ms = self.now_ms + 500 * number;
-                self.push(at_ms, WorldEvent::Submit(self.scenario.submissions.len()));
+                self.schedule_event(at_ms, WorldEvent::Submit(self.scenario.submissions.len()));
                 self.scenario.submissions.push(ClientSubmission { at_ms, at, body: Vec::new() });
             }
             let bound_ms = liveness_bound_ms(self.scenario.replicas);
-            return self.push(self.now_ms + bound_ms + 500 * PROBES, WorldEvent::Judge);
+            return self.schedule_event(self.now_ms + bound_ms + 500 * PROBES, WorldEvent::Judge);
         }
         for (replica, before) in self.before_probes.iter().flatten() {
             self.invariants

@@ -19,7 +19,7 @@ impl ConductHarness {
         Some([interval.low, interval.high].map(|value| Quantity::to_i64(value).expect("a whole number")))
     }
 
-    fn double_timeout(&self, offender: usize) -> Evidence {
+    fn conflicting_timeouts_evidence(&self, offender: usize) -> Evidence {
         let domain = self.replicas.state.committee().consensus_domain();
         let [one, other] = [1, 2].map(|high| {
             let body = borsh::to_vec(&(View::new(9), View::new(high))).expect("in memory");
@@ -32,7 +32,7 @@ impl ConductHarness {
 
 /// Checks rules COND-G2, COND-R3, COND-R6.
 #[test]
-fn an_offence_costs_60_points_once_and_responses_are_not_enforced_until_enabled() {
+fn an_offence_lowers_standing_by_60_once_and_penalties_are_not_enforced_until_enabled() {
     let mut watched = ConductHarness::new(4);
     watched.run_healthy_windows(1);
     for _ in 0..4 {
@@ -43,7 +43,7 @@ fn an_offence_costs_60_points_once_and_responses_are_not_enforced_until_enabled(
         [FoldChange::EvidenceRefused { why: EvidenceRefusal::Enough, .. }]
     ));
     assert_eq!(
-        (watched.replica_summary(2).standing, watched.responses(2)),
+        (watched.replica_summary(2).standing, watched.penalties(2)),
         (40, vec![LessInfluence, Quarantine])
     );
     let quarantines = |watched: &ConductHarness| {
@@ -58,10 +58,8 @@ fn an_offence_costs_60_points_once_and_responses_are_not_enforced_until_enabled(
     };
     assert_eq!(
         quarantines(&watched),
-        [
-            "response to misbehaviour of r2 started: quarantine (not enforced: the `respond` setting \
-                 is off), because of double_report (proven)"
-        ]
+        ["response to misbehaviour of r2 started: quarantine (not enforced: the `respond` setting \
+                 is off), because of double_report (proven)"]
     );
     assert_eq!(in_force(&watched), Some(0));
     watched.change_settings(|settings| settings.respond = true);
@@ -95,17 +93,17 @@ fn a_quarantined_replicas_values_count_only_when_too_few_reports_remain() {
 
 /// Checks rules COND-R3, COND-R5.
 #[test]
-fn quarantines_double_in_length_are_halved_by_voting_and_lead_to_proposed_removal_after_three() {
+fn repeated_quarantines_get_longer_end_sooner_if_the_replica_votes_and_lead_to_proposed_removal() {
     let mut watched = ConductHarness::new(4);
     watched.change_settings(|settings| settings.quarantine_ms = Millis::from_secs(80));
     watched.run_healthy_windows(1);
     let mut serve = |seen| {
         watched.submit_offence(2);
         let windows = (1..).find(|_| {
-            watched.run_windows_with_r2(1, seen);
-            !watched.responses(2).contains(&Quarantine)
+            watched.run_windows_with_replica_2_counts(1, seen);
+            !watched.penalties(2).contains(&Quarantine)
         });
-        (windows, watched.responses(2).contains(&RemovalProposed))
+        (windows, watched.penalties(2).contains(&RemovalProposed))
     };
     assert_eq!(
         [super::HEALTHY_COUNTS, super::HEALTHY_COUNTS, NO_VOTES].map(&mut serve),
@@ -127,35 +125,35 @@ fn at_most_f_replicas_are_quarantined_and_two_kinds_of_offence_propose_a_removal
     watched.submit_offence(3);
     watched.run_healthy_windows(1);
     watched.submit_offence(1);
-    assert_eq!([3, 1].map(|it| watched.responses(it).contains(&Quarantine)), [true, false]);
-    assert_eq!([3, 1].map(|it| watched.responses(it).contains(&LessInfluence)), [false, true]);
+    assert_eq!([3, 1].map(|it| watched.penalties(it).contains(&Quarantine)), [true, false]);
+    assert_eq!([3, 1].map(|it| watched.penalties(it).contains(&LessInfluence)), [false, true]);
     watched.run_healthy_windows(3);
     assert_eq!(
-        [3, 1].map(|it| watched.responses(it).contains(&Quarantine)),
+        [3, 1].map(|it| watched.penalties(it).contains(&Quarantine)),
         [false, true],
         "r1 is quarantined once r3's quarantine expires"
     );
-    watched.apply(ControlCommand::Evidence(watched.double_timeout(1)));
-    assert_eq!([3, 1].map(|it| watched.responses(it).contains(&RemovalProposed)), [false, true]);
+    watched.apply(ControlCommand::Evidence(watched.conflicting_timeouts_evidence(1)));
+    assert_eq!([3, 1].map(|it| watched.penalties(it).contains(&RemovalProposed)), [false, true]);
 }
 
 /// Checks rules COND-G1, COND-G3, COND-R1.
 #[test]
-fn a_pattern_costs_one_point_per_window_but_never_reduces_influence_or_quarantines() {
+fn unproven_misbehaviour_lowers_standing_each_window_but_never_quarantines_automatically() {
     let mut watched = ConductHarness::new(4);
     watched.change_settings(|settings| settings.respond = true);
-    watched.run_windows_with_r2(19, NO_VOTES);
-    assert_eq!((watched.replica_summary(2).standing, watched.responses(2)), (81, vec![Noted]));
-    watched.run_windows_with_r2(41, NO_VOTES);
+    watched.run_windows_with_replica_2_counts(19, NO_VOTES);
+    assert_eq!((watched.replica_summary(2).standing, watched.penalties(2)), (81, vec![Noted]));
+    watched.run_windows_with_replica_2_counts(41, NO_VOTES);
     assert_eq!(
-        (watched.replica_summary(2).standing, watched.responses(2)),
+        (watched.replica_summary(2).standing, watched.penalties(2)),
         (60, vec![Noted, QuarantineProposed])
     );
 }
 
 /// Checks rule COND-G5.
 #[test]
-fn standing_passes_to_the_owners_new_key_and_the_retired_key_changes_nothing() {
+fn a_replacement_replica_key_inherits_the_standing_and_the_retired_key_has_no_effect() {
     let mut first = ConductHarness::new(4);
     first.run_healthy_windows(1);
     first.submit_offence(1);
@@ -175,7 +173,7 @@ fn standing_passes_to_the_owners_new_key_and_the_retired_key_changes_nothing() {
     assert_eq!(held, [(40, 1, 1), (100, 0, 0), (100, 0, 0), (100, 0, 0), (40, 0, 0)]);
     let before = second.replicas.state.root();
     second.apply(ControlCommand::Evidence(late));
-    second.apply(ControlCommand::Conduct(first.statement(2, 200, &first.totals[2])));
+    second.apply(ControlCommand::Conduct(first.signed_conduct_statement(2, 200, &first.totals[2])));
     assert_eq!(second.replicas.state.root(), before);
 }
 
@@ -199,7 +197,7 @@ fn evidence_expires_after_its_retention_and_cannot_be_resubmitted() {
 }
 
 #[test]
-fn a_conduct_case_needs_f_plus_one_replicas_to_sign_the_same_bytes() {
+fn a_document_about_a_replicas_conduct_needs_f_plus_one_signatures_over_the_same_bytes() {
     let mut watched = ConductHarness::new(4);
     watched.run_windows(
         2,

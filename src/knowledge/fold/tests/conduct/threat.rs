@@ -4,7 +4,7 @@
 use super::{ConductHarness, FoldHarness, HEALTHY_COUNTS, LATE_PROPOSALS, NO_VOTES};
 use crate::{
     conduct::ThreatLevel::{Critical, High, Low, Medium},
-    fold::tests::epochs::bootstrapped,
+    fold::tests::epochs::cluster_and_next_root,
     log::refusal::RootRefusal,
 };
 use quorate_documents::{
@@ -15,7 +15,7 @@ use quorate_types::{Digest, Protocol};
 
 /// Checks rules COND-T1, COND-T2.
 #[test]
-fn the_threat_level_rises_quickly_and_falls_slowly() {
+fn the_cluster_wide_threat_level_rises_quickly_and_falls_slowly() {
     let mut watched = ConductHarness::new(4);
     let mut after = |windows, r2, r3| {
         watched.run_windows(windows, |_, peer| [HEALTHY_COUNTS, HEALTHY_COUNTS, r2, r3][peer]);
@@ -38,8 +38,8 @@ fn the_threat_level_rises_quickly_and_falls_slowly() {
 
 /// Returns a cluster and two pre-signed (standby) roots: one switches the cluster to PBFT, and the other
 /// switches it back.
-fn cluster_with_standby_roots() -> (ConductHarness, Root, Root) {
-    let (replicas, next) = bootstrapped();
+fn cluster_with_presigned_roots() -> (ConductHarness, Root, Root) {
+    let (replicas, next) = cluster_and_next_root();
     let there = Root { protocol: Protocol::Pbft, standby: true, ..next };
     let back = Root {
         protocol: Protocol::HotStuff2,
@@ -68,8 +68,8 @@ impl ConductHarness {
 
 /// Checks rules COND-T3, COND-T4.
 #[test]
-fn standby_roots_switch_the_protocol_and_back_with_a_minimum_time_between_switches() {
-    let (mut first, there, back) = cluster_with_standby_roots();
+fn presigned_roots_switch_the_protocol_and_back_with_a_minimum_time_between_switches() {
+    let (mut first, there, back) = cluster_with_presigned_roots();
     assert!(
         matches!(first.submit_root(&back), Some(RootRefusal::NotVerified(_))),
         "its predecessor root has not been submitted"
@@ -98,8 +98,8 @@ fn standby_roots_switch_the_protocol_and_back_with_a_minimum_time_between_switch
 
 /// Checks rule COND-T3.
 #[test]
-fn a_standby_root_may_only_switch_to_a_recommended_protocol_and_another_root_cancels_it() {
-    let (mut watched, there, back) = cluster_with_standby_roots();
+fn a_presigned_root_may_only_switch_to_a_recommended_protocol_and_another_root_cancels_it() {
+    let (mut watched, there, back) = cluster_with_presigned_roots();
     let fewer = Root { replicas: there.replicas[..3].to_vec(), ..there.clone() };
     for root in [
         fewer,
@@ -121,8 +121,8 @@ fn a_standby_root_may_only_switch_to_a_recommended_protocol_and_another_root_can
 
 /// Checks rules COND-T3, COND-T4.
 #[test]
-fn an_expiring_standby_root_is_refused_and_a_proven_offender_prevents_a_switch_to_pbft() {
-    let (mut watched, there, _) = cluster_with_standby_roots();
+fn an_expiring_presigned_root_is_refused_and_a_proven_offender_prevents_a_switch_to_pbft() {
+    let (mut watched, there, _) = cluster_with_presigned_roots();
     let soon = Root { not_after: super::super::at(2_000), ..there.clone() };
     assert!(matches!(watched.submit_root(&soon), Some(RootRefusal::Expires(_))));
     assert_eq!(watched.submit_root(&there), None);

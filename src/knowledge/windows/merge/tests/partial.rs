@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::{
-    CountedReports, MergeOutcome, ReportGroup, gauge_summary, indicator, key, number, size,
-    summary_with_value,
+    CountedReports, MergeOutcome, ReportGroup, committee_size, gauge_summary, indicator, key,
+    summary_with_value, to_quantity,
 };
 use crate::windows::{
     report::IncreaseMode,
@@ -47,7 +47,7 @@ fn counted_reports<'a>(
         missed,
         earlier: None,
     });
-    CountedReports::new(rules, size(4), weighted.collect(), BTreeSet::new())
+    CountedReports::new(rules, committee_size(4), weighted.collect(), BTreeSet::new())
 }
 
 fn format_merged(merged: MergeOutcome) -> String {
@@ -87,8 +87,8 @@ fn an_incomplete_report_gives_a_bound_or_an_unknown_result_if_it_has_no_samples(
 }
 
 #[test]
-fn a_counter_that_only_set_its_baseline_is_neither_silent_nor_zero() {
-    let baseline = single_series(SeriesSummary::Increase { increase: number(0), samples: 0 });
+fn a_cumulative_counters_first_sample_counts_neither_as_no_samples_nor_as_zero() {
+    let baseline = single_series(SeriesSummary::Increase { increase: to_quantity(0), samples: 0 });
     let read = |rules| {
         counted_reports(rules, &[(&baseline, &MissedSamples::Nothing, 4)])
             .indicator(&airflow_indicator(Statistic::Increase, SeriesAggregation::Sum))
@@ -101,8 +101,12 @@ fn a_counter_that_only_set_its_baseline_is_neither_silent_nor_zero() {
 fn a_quantile_is_the_range_of_its_bucket() {
     let read = |counts: [u64; 3]| {
         let buckets = Buckets::from_explicit_bounds(&[1_000.0, 5_000.0], &counts).expect("the bounds rise");
-        let summary =
-            single_series(SeriesSummary::Distribution { count: 10, sum: number(1), samples: 1, buckets });
+        let summary = single_series(SeriesSummary::Distribution {
+            count: 10,
+            sum: to_quantity(1),
+            samples: 1,
+            buckets,
+        });
         assert!(summary.is_valid_under(Rules::Three) && !summary.is_valid_under(Rules::Two));
         format_merged(
             counted_reports(Rules::Three, &[(&summary, &MissedSamples::Nothing, 4)])
@@ -132,7 +136,7 @@ fn the_source_bitmap_encodes_exactly_the_given_sources() {
 }
 
 #[test]
-fn uneven_telemetry_is_reported_but_only_a_contradiction_reduces_standing() {
+fn a_replica_that_receives_different_telemetry_is_reported_but_is_not_an_outlier() {
     let (usual, empty, false_value) =
         (summary_with_value(Some(7)), summary_with_value(None), summary_with_value(Some(70)));
     let mut extra = usual.clone();
@@ -162,18 +166,19 @@ fn uneven_telemetry_is_reported_but_only_a_contradiction_reduces_standing() {
         let reports = [(others, &MissedSamples::Nothing, 3), (own, &MissedSamples::Nothing, 1)];
         let blamed = |rules| counted_reports(rules, &reports).outliers([&indicator].into_iter()).len();
         assert_eq!((blamed(Rules::Three), blamed(Rules::Two)), (usize::from(is_blamed), 1), "{case}");
-        let indices: Vec<ReplicaIndex> = size(4).indices().collect();
+        let indices: Vec<ReplicaIndex> = committee_size(4).indices().collect();
         let summaries: Vec<_> = indices.iter().copied().zip([others, others, others, own]).collect();
-        let named = uneven_telemetry::compare(&summaries, |_| true, size(4));
+        let named = uneven_telemetry::compare(&summaries, |_| true, committee_size(4));
         let named: Vec<_> = named.iter().map(|uneven| (uneven.replica, uneven.difference)).collect();
         assert_eq!(named, Vec::from_iter(difference.map(|difference| (indices[3], difference))), "{case}");
     }
 }
 
 #[test]
-fn a_series_that_only_one_replica_awaits_does_not_make_it_outlying() {
+fn a_replica_is_not_an_outlier_for_expecting_a_series_that_no_other_replica_expects() {
     let (common, mut own) = (single_series(gauge_summary(&[3])), single_series(gauge_summary(&[3])));
-    own.series.insert(key("airflow", "queue", "b"), SeriesSummary::Awaited(PendingSeries::Level(number(50))));
+    own.series
+        .insert(key("airflow", "queue", "b"), SeriesSummary::Awaited(PendingSeries::Level(to_quantity(50))));
     let reports = counted_reports(
         Rules::Three,
         &[(&common, &MissedSamples::Nothing, 3), (&own, &MissedSamples::Nothing, 1)],
@@ -185,18 +190,18 @@ fn a_series_that_only_one_replica_awaits_does_not_make_it_outlying() {
 }
 
 #[test]
-fn awaited_series_contribute_to_a_value_but_do_not_count_as_samples() {
+fn series_that_export_in_other_windows_contribute_to_a_value_but_do_not_count_as_samples() {
     use IncreaseMode::{InWindow, Newest, Rate};
     use PendingSeries::{Increase, Level, OverdueLevel, Unseen};
     use SeriesAggregation::{Max, Min, Sum};
-    let (five, gauge) = (number(5), gauge_summary(&[3]));
-    let counter = SeriesSummary::Increase { increase: number(3), samples: 1 };
+    let (five, gauge) = (to_quantity(5), gauge_summary(&[3]));
+    let counter = SeriesSummary::Increase { increase: to_quantity(3), samples: 1 };
     let rows = [
         (&gauge, Level(five), Statistic::Last, Sum, InWindow, "8"),
         (&gauge, Level(five), Statistic::Mean, Sum, InWindow, "4"),
         (&gauge, Level(five), Statistic::Max, Max, InWindow, "5"),
         (&gauge, OverdueLevel(five), Statistic::Last, Sum, InWindow, "3..8"),
-        (&gauge, OverdueLevel(number(1)), Statistic::Last, Min, InWindow, "1..3"),
+        (&gauge, OverdueLevel(to_quantity(1)), Statistic::Last, Min, InWindow, "1..3"),
         (&gauge, Unseen, Statistic::Last, Sum, InWindow, "at least 3"),
         (&counter, Increase(five), Statistic::Increase, Sum, Newest, "3..8"),
         (&counter, Increase(five), Statistic::Increase, Sum, InWindow, "3"),

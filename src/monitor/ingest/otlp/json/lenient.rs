@@ -26,7 +26,7 @@ pub(super) enum LenientNumber {
 
 impl LenientNumber {
     /// Converts the value to `u64`, treating an absent value as zero.
-    pub(super) fn or_zero(&self) -> Option<u64> {
+    pub(super) fn to_u64_or_zero(&self) -> Option<u64> {
         if *self == Self::Absent { Some(0) } else { self.to_u64() }
     }
 
@@ -185,14 +185,14 @@ struct UnknownPointCount(u64);
 
 impl<'de> Deserialize<'de> for UnknownPointCount {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(UnknownVisitor)
+        deserializer.deserialize_any(UnknownMetricVisitor)
     }
 }
 
 /// A visitor that accepts any value and counts the elements of its `dataPoints` list.
-struct UnknownVisitor;
+struct UnknownMetricVisitor;
 
-impl<'de> Visitor<'de> for UnknownVisitor {
+impl<'de> Visitor<'de> for UnknownMetricVisitor {
     type Value = UnknownPointCount;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -249,18 +249,20 @@ impl<'de> Visitor<'de> for MetricVisitor {
         f.write_str("a metric")
     }
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<JsonMetric, A::Error> {
-        fn next<'de, A: MapAccess<'de>, T: DeserializeOwned>(map: &mut A) -> Result<Option<T>, A::Error> {
+        fn next_optional_value<'de, A: MapAccess<'de>, T: DeserializeOwned>(
+            map: &mut A,
+        ) -> Result<Option<T>, A::Error> {
             map.next_value()
         }
         let mut metric = JsonMetric::default();
         while let Some(name) = map.next_key::<String>()? {
             match name.as_str() {
-                "name" => metric.name = next(&mut map)?,
-                "gauge" => metric.gauge = next(&mut map)?,
-                "sum" => metric.sum = next(&mut map)?,
-                "histogram" => metric.histogram = next(&mut map)?,
-                "exponentialHistogram" => metric.exponential_histogram = next(&mut map)?,
-                "summary" => metric.summary = next(&mut map)?,
+                "name" => metric.name = next_optional_value(&mut map)?,
+                "gauge" => metric.gauge = next_optional_value(&mut map)?,
+                "sum" => metric.sum = next_optional_value(&mut map)?,
+                "histogram" => metric.histogram = next_optional_value(&mut map)?,
+                "exponentialHistogram" => metric.exponential_histogram = next_optional_value(&mut map)?,
+                "summary" => metric.summary = next_optional_value(&mut map)?,
                 "description" | "unit" | "metadata" => {
                     map.next_value::<IgnoredAny>()?;
                 }
