@@ -226,8 +226,9 @@ impl AgentStateDir {
         read_json(&self.paths.0.join(STOPPED))
     }
 
-    /// Deletes the saved proof that the quorum signed conflicting documents, so that the agent can run again.
-    /// The record of each shard's newest accepted head is kept.
+    /// Deletes the file `stopped`, which records that the quorum signed conflicting documents, so that the
+    /// agent can run again. The separately saved copies of both documents are not deleted. The record of each
+    /// shard's newest accepted head is kept.
     ///
     /// # Errors
     /// Returns [`StateFileError::Folder`] if the file cannot be removed.

@@ -289,8 +289,8 @@ impl Draft {
         Ok(())
     }
 
-    /// Adds a replica's signed statement that it has closed `epoch` after a loss of quorum, and removes any
-    /// such statements about other epochs.
+    /// Adds a replica's signed statement that it has closed the epoch of the root `epoch` after a loss of
+    /// quorum, and removes any such statements about other epochs.
     pub fn close(&mut self, closing: &ClosingStatement, epoch: &VerifiedRoot) {
         self.closed.retain(|known| known.can_coexist_with(closing, epoch));
         self.closed.push(ClosingEntry::from_statement(closing));

@@ -26,7 +26,7 @@ pub const UNDECIDED: &str = "undecided";
 pub const INSIDE_BUCKET: &str = "threshold_inside_bucket";
 
 /// The reason label ([`BlockedPolicy::by`]) for a policy template (a policy with `for_each`) that has halted
-/// and issues no plans until an operator resumes it.
+/// and issues no plans, because its plans failed or were undone on several targets (FOLD-S9).
 pub const HALTED: &str = "halted";
 
 /// A policy that currently cannot detect its symptom or act on it.

@@ -40,8 +40,8 @@ pub enum HealthLevel {
 /// The raw facts from which a replica computes its health level.
 #[derive(Clone, Debug, Default)]
 pub struct HealthInputs<'a> {
-    /// The reasons why the replica is not ready. Each entry is the name of a failed readiness check, and
-    /// whether that failure keeps plans and heads from being certified.
+    /// The reasons why the replica is not ready. Each entry describes what the replica lacks, such as "a
+    /// quorum", and states whether that keeps plans and heads from being certified.
     pub not_ready: Vec<(&'a str, bool)>,
     /// The agreed time.
     pub now: UnixMillis,
@@ -140,8 +140,9 @@ pub enum HealthProblem<'a> {
     /// This many more targets have a silent agent, a missing receipt or a fault, but are not listed
     /// individually.
     MoreTargets(usize),
-    /// These policy templates (policies with `for_each`) have halted and issue no plans until an operator
-    /// resumes them.
+    /// These policy templates (policies with `for_each`) have halted and issue no plans. A halt ends when an
+    /// operator resumes a target that it names, the template changes, or all those targets are removed
+    /// (FOLD-S10).
     HaltedPolicies(Vec<&'a str>),
     /// Samples from these sources may be missing. The first field is the cause.
     UnknownSources(&'a str, Vec<&'a SourceId>),

@@ -377,8 +377,8 @@ fn no_message_sent_before_certification_contains_the_plan_bytes() {
     }
 }
 
-/// One of four replicas is down and the other three report different values, so the wrong report cannot be
-/// identified.
+/// One of four replicas is down and the other three do not all report the same value, so the wrong report
+/// cannot be identified.
 #[test]
 fn three_reports_that_disagree_are_disputed_and_lead_to_no_plan() {
     let mut cluster = CycleTestCluster::new();

@@ -46,9 +46,9 @@ pub const MAX_CONSERVATION_WINDOWS: u64 = 512;
 /// The upper limit of a target's `plans_per_hour`. One plan per second is more than any window length
 /// produces.
 pub const MAX_PLANS_PER_HOUR: u32 = 3600;
-/// The maximum number of failed tasks that one plan may retry. That many fit on one page of a workflow
-/// engine's API, which the agent reads before and after the retry. If more tasks fail at once, a retry is
-/// unlikely to fix the cause.
+/// The maximum number of tasks that one plan may retry, counting both failed tasks and the downstream tasks
+/// that wait for them. That many fit on one page of a workflow engine's API, which the agent reads before and
+/// after the retry. If more tasks fail at once, a retry is unlikely to fix the cause.
 pub const MAX_RETRIED_TASKS: u32 = 100;
 /// The maximum number of series in a target's `seen` list, which names the series that measure the target's
 /// state. A workflow engine reports a pool's slots in about four series, one per slot state.

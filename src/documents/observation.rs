@@ -432,7 +432,8 @@ impl MissedSources {
 }
 
 /// The maximum size of a list of source names in a report header. It keeps the header small enough to be used
-/// as evidence. If a list would be larger, the report states that samples of any source may be missing.
+/// as evidence. If a list would be larger, the report marks all sources as missed or unconfirmed. Under rules
+/// 3, it uses a bitmap instead, if that fits.
 const MAX_MISSED_NAMES_BYTES: usize = 256;
 
 /// The maximum size of a report header's bitmap of the sources whose samples may still be in flight. The

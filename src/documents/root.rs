@@ -430,7 +430,7 @@ pub enum RootError {
     /// The root names a different cluster, previous root or genesis.
     #[error("root: it does not follow the current root of this cluster; propose a new root")]
     OtherPredecessor,
-    /// The given root is not the predecessor of this epoch's root.
+    /// The root is not the predecessor that the root of the given epoch names.
     #[error("root: it is not the predecessor of the root of epoch {0}")]
     NotThePredecessor(Epoch),
     /// Fewer owners have signed than the threshold requires.

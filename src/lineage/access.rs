@@ -112,7 +112,7 @@ impl<'a> DatasetAccess<'a> {
     }
 
     /// Returns the combined effect of this access and a later one in the same workflow, if together they form
-    /// one change: a read followed by an update, or a delete followed by an insert.
+    /// one change: a read followed by an update or overwrite, or a delete followed by an insert.
     fn combine_with_later(&self, later: &Self) -> Option<UpstreamAccess<'a>> {
         let (how, rows) = later.effect.write.clone()?;
         let mut together = TableEffect { is_locked: false, is_atomic: false, ..self.effect.clone() };

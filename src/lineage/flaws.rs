@@ -5,7 +5,8 @@ use serde::Serialize;
 use std::{collections::BTreeMap, fmt};
 use strum::{EnumMessage, IntoStaticStr, VariantArray};
 
-/// A data quality problem in the events. The doc comments of the variants are shown to users.
+/// A data quality problem in the events. The doc comments of the variants are shown to users. Keep each on
+/// one line, because line breaks would appear in the message.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, EnumMessage, IntoStaticStr, VariantArray, Serialize,
 )]
@@ -36,8 +37,7 @@ pub enum Flaw {
     SimilarNames,
     /// too many runs are concurrent to compare every pair
     TooManyAtOnce,
-    /// a program's steps contradict each other or have the same timestamp, so its hazards are reported only
-    /// as possible
+    /// a program's steps contradict each other or share a timestamp, so its hazards are only possible
     UnclearSteps,
 }
 

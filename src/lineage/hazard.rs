@@ -19,8 +19,8 @@ pub enum HazardKind {
     LostUpdate,
     /// A run read a table that was half written.
     ReadWhileWritten,
-    /// A deadlock: sensor tasks hold all the pool slots while they wait for other tasks, which need those
-    /// slots to run.
+    /// A deadlock: sensor tasks hold pool slots while they wait for other tasks, which need those slots to
+    /// run.
     WaitingCircle,
     /// Runs take locks in orders that can deadlock.
     LockOrder,

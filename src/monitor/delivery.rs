@@ -223,7 +223,7 @@ impl<S: Default + Ord> DeliveryTracker<S> {
 
     /// Returns, for each client that sends this source, the period in which all its requests were delivered.
     /// If the source's clients are unknown or too many to track, returns the periods of all the relay's
-    /// clients.
+    /// clients, because its requests may be queued under any of them.
     fn periods<'a>(&'a self, source: &'a RelayedSourceState<S>) -> Vec<&'a SenderPeriod> {
         if source.senders.is_empty() || source.senders.len() >= MAX_SENDERS {
             return self.senders.values().collect();

@@ -541,7 +541,9 @@ impl Monitor {
         self.coverage.record(LossScope::All, LossCause::Overloaded, from, to);
     }
 
-    /// Records that samples of one source may have been lost to overload.
+    /// Records that samples of one source may have been lost to overload. If the source has no dedicated
+    /// partition and too many sources already have recorded losses, the loss applies to all sources without
+    /// one.
     pub fn record_source_overload(&mut self, source: &SourceId, from: UnixMillis, to: UnixMillis) {
         self.record_loss(source, LossCause::Overloaded, from, to);
     }

@@ -67,7 +67,7 @@ impl RequestOrigin {
 /// times use this replica's clock.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 struct Route {
-    /// The time when the source first sent data by this route (directly or through one particular relay).
+    /// The time when the source first sent data by this route. `last` is the time of the most recent use.
     first: UnixMillis,
     last: UnixMillis,
     /// The time when anything was last received from the relay.

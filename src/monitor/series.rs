@@ -85,7 +85,7 @@ pub(crate) struct SeriesEntry {
 #[derive(Clone, Debug, Default)]
 struct IndexedSource {
     series: usize,
-    /// The number of the source's series whose metric name ends in `heartbeat`.
+    /// The number of the source's series that have no attributes and whose metric name ends in `heartbeat`.
     heartbeats: usize,
     /// The start time up to which this source's cumulative streams might have been lost because their whole
     /// series was evicted.
@@ -248,7 +248,8 @@ impl SeriesIndex {
         self.sources.get(source).map_or(0, |source| source.series)
     }
 
-    /// Returns the number of a source's series whose metric name ends in `heartbeat`.
+    /// Returns the number of a source's series that have no attributes and whose metric name ends in
+    /// `heartbeat`.
     pub(crate) fn heartbeat_series_count(&self, source: &str) -> usize {
         self.sources.get(source).map_or(0, |source| source.heartbeats)
     }

@@ -260,7 +260,8 @@ impl<'a> CyclePlanner<'a> {
         Ok((PolicyOutput::Plan(plan), decision))
     }
 
-    /// Builds a plan for the policy's symptom. In shadow mode the plan is only reported, not signed.
+    /// Builds a plan for the policy's symptom. In shadow mode the plan is only reported as advice, and is
+    /// never applied.
     fn plan_for_symptom(
         &self,
         index: usize,

@@ -42,6 +42,7 @@ struct SharedBreakerState {
     last_error: Option<String>,
     /// The wall-clock time at which the dependency last came up or went down.
     since: Option<UnixMillis>,
+    /// The wall-clock time of the next attempt.
     next_try: Option<UnixMillis>,
 }
 

@@ -22,7 +22,7 @@ const LOG_TARGET: &str = "quorate::process::lifecycle";
 pub const END_WITH_PARENT: &str = "QUORATE_END_WITH_PARENT";
 
 /// The time that a process has to shut down after its parent exits. It is longer than every graceful shutdown
-/// timeout.
+/// timeout, the longest of which is that of `quorate dev` in a test.
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The exit code after a forced exit, which counts as a failure.

@@ -73,7 +73,7 @@ impl PublicKey {
         let verify =
             || self.0.verify_strict(bytes, &ed25519_dalek::Signature::from_bytes(&signature.0)).is_ok();
         #[cfg(all(feature = "signature-cache", not(feature = "no-signature-cache")))]
-        let is_valid = crate::verified::once(self.to_bytes(), bytes, signature.0, verify);
+        let is_valid = crate::signature_cache::verify_cached(self.to_bytes(), bytes, signature.0, verify);
         #[cfg(not(all(feature = "signature-cache", not(feature = "no-signature-cache"))))]
         let is_valid = verify();
         if is_valid { Ok(()) } else { Err(SignatureError) }
@@ -140,7 +140,7 @@ impl SecretKey {
     pub fn sign(&self, bytes: &[u8]) -> Signature {
         let signature = self.0.sign(bytes).to_bytes();
         #[cfg(all(feature = "signature-cache", not(feature = "no-signature-cache")))]
-        crate::verified::remember(self.public().to_bytes(), bytes, signature, true);
+        crate::signature_cache::cache_result(self.public().to_bytes(), bytes, signature, true);
         Signature(signature)
     }
 }

@@ -210,7 +210,7 @@ async fn a_short_policy_file_manages_many_dags_from_cluster_creation_into_the_ne
         &checked,
         &format!("{old} matches 1 series\n    airflow.dagrun.duration.failed{{dag_id=\"{old}\""),
     );
-    assert_contains(&checked, &format!("each of {} of the {count} instances", count - 2));
+    assert_contains(&checked, &format!("in {} of the {count} instances", count - 2));
     run(&format!("plan evidence {plan} {replica} --write bundle"));
     assert_contains(&run(&format!("plan replay {plan} --bundle bundle")), &old);
     let explained = run(&format!("plan explain {plan} --bundle bundle"));

@@ -124,7 +124,7 @@ impl OperatorClient {
         Err(OperatorClientError::NoAgreement { needed, troubles: answers.errors() })
     }
 
-    /// Submits a standby root (a pre-signed next root that replaces a faulty replica) to all replicas.
+    /// Submits a standby root (a pre-signed next root that switches the consensus protocol) to all replicas.
     ///
     /// # Errors
     /// Returns [`OperatorClientError::Refused`] or [`OperatorClientError::Unanswered`] if no replica accepts

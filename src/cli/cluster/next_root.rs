@@ -78,8 +78,9 @@ pub(crate) enum MembershipCommand {
         /// The consensus protocol for the next epoch
         #[arg(long, value_name = "NAME", value_parser = protocol::name_parser())]
         protocol: Option<Protocol>,
-        /// Pre-sign the next root without activating it; it takes effect only when the cluster detects enough
-        /// replica misbehaviour to recommend the protocol given with --protocol
+        /// Pre-sign the next root without activating it; it takes effect only when the cluster-wide threat
+        /// level, which rises and falls with replica misbehaviour, recommends the protocol given with
+        /// --protocol
         #[arg(long, requires = "protocol")]
         standby: bool,
         /// Move the cluster to this rules version [default: keep the current version, except that version 1

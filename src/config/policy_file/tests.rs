@@ -289,7 +289,7 @@ fn errors_are_reported_with_their_location() {
         ("target = \"pool\"", "target = \"switch\"", (21, 41), "switch is a switch: use"),
         ("add_slots = 3", "pause = true", (21, 35), "pool is a pool: use"),
         ("add_slots = 3", "pause = false", (21, 35), "omit it instead of setting it to false"),
-        ("add_slots = 3", "add_slots = 0", (21, 39), "adds 0, which changes nothing"),
+        ("add_slots = 3", "add_slots = 0", (21, 39), "adding 0 changes nothing"),
         ("add_slots = 3", "add_slots = -4", (21, 39), "one plan may change pool by at most 3"),
         ("add_slots = 3", "set_slots = 13", (21, 39), "the value of pool must be from 2 to 12"),
         ("add_slots = 3, ", "", (21, 8), "an action needs exactly one of"),

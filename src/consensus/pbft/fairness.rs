@@ -24,7 +24,8 @@ struct BacklogWatch {
     /// The arrival sequence number of the newest command in the monitored backlog.
     through: Ticket,
     /// The committed height at which the primary last ordered a fair share of this submitter's pending
-    /// commands. `weight` is the size in bytes of the commands that were still pending then.
+    /// commands. `weight` is the size in bytes of the monitored commands that were still pending then, with
+    /// each counted as at least `MIN_CHARGED_BYTES`.
     height: Height,
     weight: u64,
     is_underserved: bool,

@@ -113,6 +113,10 @@ pub fn verify_head(roots: &Roots, envelope: &[u8]) -> Result<Certified<Head>, He
 
 /// Checks that a head is not older than, and does not contradict, the newest head accepted for its shard
 /// (AGENT-2).
+///
+/// # Errors
+/// Returns [`HeadRefusal::GoneBack`] if the head is older, or [`HeadRefusal::Equivocation`] if it has the
+/// same number but different contents.
 pub fn check_high_water_mark(
     newest: Option<&HeadHighWaterMark>,
     head: Certified<Head>,

@@ -14,8 +14,8 @@ use quorate_types::{CommitteeSize, Digest, Millis, ReplicaIndex, UnixMillis, for
 /// faults during a drill.
 pub const LONGEST_DRILL: Millis = Millis::from_secs(600);
 
-/// The maximum network or disk delay that a drill may inject. A longer delay would exceed the initial view
-/// timeout and so act like a broken link. Delayed messages also use memory.
+/// The maximum network or disk delay that a drill may inject. It is limited because a delay beyond the
+/// initial view timeout acts like a broken link. Delayed messages also use memory.
 pub const LONGEST_DELAY: Millis = Millis::from_secs(2);
 
 /// The fault that a fault-injection drill causes on the replicas that take part in it.

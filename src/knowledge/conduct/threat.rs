@@ -35,10 +35,10 @@ pub enum ThreatLevel {
     Low,
     /// Up to f replicas are down, or late with their votes or reports.
     Medium,
-    /// Up to f replicas are misbehaving. At least one of them has a proven offence, or misbehaves in a way
-    /// other than being down or late.
+    /// Up to f replicas are quarantined, misbehaving, down or late. At least one of them has a proven
+    /// offence, or misbehaves in a way other than being down or late.
     High,
-    /// More than f replicas are misbehaving, down or late.
+    /// More than f replicas are quarantined, misbehaving, down or late.
     Critical,
 }
 

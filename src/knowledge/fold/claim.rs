@@ -63,9 +63,9 @@ impl AgentClaim {
         self.dispute = None;
     }
 
-    /// Compares the target `state` that the agent reported with `seen`, the metric that measures that state
-    /// in this window. Returns the details of the mismatch if the two have disagreed for long enough. If
-    /// there is nothing to compare, returns the previous result, `before`.
+    /// Compares the target `state` that the agent reported with `seen`, this window's value of the metric
+    /// that measures that state. Returns the details of the mismatch if the two have disagreed for long
+    /// enough. If there is nothing to compare, returns the previous result, `before`.
     pub(super) fn compare(
         &mut self,
         state: DesiredState,

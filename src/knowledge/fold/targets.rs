@@ -596,8 +596,8 @@ impl TargetTable {
         Some(build_shadow_outcome_change(policy, &plan.target, superseded, AdviceOutcome::Unknown))
     }
 
-    /// Evaluates each shadow-mode plan whose deadline falls in this closed window. Such a plan is never
-    /// applied, so the result shows how its symptom developed without it (FOLD-E8).
+    /// Evaluates each shadow-mode plan whose deadline is at or before the end of this closed window. Such a
+    /// plan is never applied, so the result shows how its symptom developed without it (FOLD-E8).
     pub(super) fn evaluate_shadow_plans(
         &mut self,
         closed: &MergedWindow,

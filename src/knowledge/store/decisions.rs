@@ -200,9 +200,9 @@ impl StoreWriter {
     }
 }
 
-/// Stores a receipt and updates the state of its plan. A receipt that refuses the plan does not change a plan
-/// that is already marked as applied or rolled back, because such a receipt comes from another agent or a
-/// later attempt.
+/// Stores a receipt and updates the state of its plan. As in the replicated state, a receipt that refuses the
+/// plan does not change a plan that is already marked as applied or rolled back, because such a receipt comes
+/// from another agent or a later attempt.
 pub(crate) async fn insert_receipt(
     connection: &mut PgConnection,
     position: ChangePosition,

@@ -122,8 +122,9 @@ pub struct PerReportValues {
     pub one_honest: usize,
 }
 
-/// The reports of one window that take part in merging. The caller has already removed those that may have
-/// missed samples from any source (MERGE-1).
+/// The reports of one window that take part in merging. The caller has already removed those that are usable
+/// for no source, because their replica may have missed samples and cannot name the affected sources
+/// (MERGE-1).
 #[derive(Clone, Debug)]
 pub struct CountedReports<'a> {
     rules: Rules,
@@ -202,8 +203,9 @@ impl<'a> CountedReports<'a> {
         self.merge(&mut values, silent)
     }
 
-    /// Returns whether `selector` matches a series that is still active but did not export in this window.
-    /// Only a series that enough reports list to allow a merge is considered (MERGE-17).
+    /// Returns whether enough reports for a merge each list an awaited series that matches `selector`
+    /// (MERGE-17). An awaited series is still active but did not export in this window. The reports need not
+    /// list the same series.
     pub(crate) fn has_awaited_series(&self, selector: &Selector) -> bool {
         let awaiting = self
             .distinct

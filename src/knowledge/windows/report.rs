@@ -156,8 +156,8 @@ impl<'a> IndexedReport<'a> {
 }
 
 /// Combines the series that exported in this window with the last values of active series that did not
-/// (MERGE-17). Those last values may be out of date, so the returned range covers the results both with and
-/// without them.
+/// (MERGE-17). A gauge whose next export is not yet due is always included. The other last values may be out
+/// of date, so the returned range covers the results both with and without them.
 fn combine_with_awaited<'a>(
     rules: Rules,
     indicator: &Indicator,

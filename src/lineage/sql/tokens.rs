@@ -90,7 +90,7 @@ fn parse_leading_name(tokens: &[Token]) -> Vec<NameHash> {
 }
 
 /// Simplifies a statement for the parser by emptying its subqueries and, if it is too long, its value lists.
-/// Neither step changes what the statement writes.
+/// Neither step changes the kind of write that the statement performs.
 pub(super) fn simplify_for_parser(statement: &[Token]) -> Option<Vec<Token>> {
     let is_long = statement.len() > MAX_TOKENS;
     let (mut kept, mut rest, mut depth) = (Vec::new(), statement, 0_usize);

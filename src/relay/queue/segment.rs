@@ -39,8 +39,8 @@ pub(super) struct ClientIndex {
     /// The total size of the client's records in bytes.
     pub(super) bytes: u64,
     entries: Vec<BodyIndexEntry>,
-    /// The request bodies that were copied here from an evicted segment (RELAY-13). Each replica that still
-    /// needs such a body stores its new sequence number.
+    /// The request bodies that were copied here from an evicted segment (RELAY-13). The queue tracks the new
+    /// sequence number of such a body for each replica that still needs it.
     rewritten: Vec<BodyIndexEntry>,
 }
 

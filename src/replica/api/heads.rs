@@ -84,9 +84,8 @@ fn parse_known_heads(header: &HeaderValue) -> Result<BTreeMap<Shard, HeadNumber>
     known.collect::<Option<_>>().ok_or_else(wrong)
 }
 
-/// Records a request for heads as proof that the requesting agent is alive. Does nothing if liveness is
-/// instead taken from the agent's state reports, which depends on the rules versions of the agent and the
-/// cluster.
+/// Records a request for heads as proof that the requesting agent is alive. Does nothing if the agent sends
+/// state reports, which prove that instead, or if the agent is too old for the cluster's rules.
 fn record_agent_request(api: &AgentApi, headers: &HeaderMap) {
     let reports = Rules::from_number(declared_rules_version(headers)).is_some_and(Rules::observes_targets);
     if reports || api.in_force.borrow().genesis.rules.observes_targets() {

@@ -221,7 +221,7 @@ impl From<BytesRejection> for ApiError {
 pub(crate) use openapi::describe::OpenApiBuilder;
 
 #[cfg(any(test, feature = "testing"))]
-#[cfg_attr(not(test), expect(dead_code, reason = "other crates use only `api_over`"))]
+#[cfg_attr(not(test), expect(dead_code, reason = "other crates use only `api_with_feed`"))]
 #[doc(hidden)]
 pub mod testing;
 

@@ -59,7 +59,7 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         .json::<QueuedRootResponse>(
             200,
             "This replica has accepted and co-signed the root, or the root is already committed as the \
-                 current root or as a standby root (a pre-signed next root that replaces a faulty replica)",
+                 current root or as a standby root (a pre-signed next root that switches the consensus protocol)",
         )
         .json::<QueuedRootResponse>(
             202,
@@ -190,7 +190,8 @@ async fn post_root(
 ///
 /// A single replica might not have seen that agent, but the check is still effective. A quorum must accept
 /// new rules, and every quorum includes one of the f + 1 replicas that a working agent polls. Standby roots
-/// (pre-signed next roots that replace a faulty replica) need no check, because they cannot change the rules.
+/// (pre-signed next roots that switch the consensus protocol) need no check, because they cannot change the
+/// rules.
 fn check_agents_support_rules(api: &AgentApi, genesis: &Genesis, rules: Rules) -> Result<(), ApiError> {
     if genesis.rules.requires_upgraded_agents() || !rules.requires_upgraded_agents() {
         return Ok(());
@@ -221,7 +222,7 @@ fn check_agents_support_rules(api: &AgentApi, genesis: &Genesis, rules: Rules) -
     )))
 }
 
-/// Validates a standby root (a pre-signed next root that replaces a faulty replica) and queues it for
+/// Validates a standby root (a pre-signed next root that switches the consensus protocol) and queues it for
 /// ordering (rule COND-T3).
 async fn submit_standby_root(api: &AgentApi, envelope: &[u8], genesis: Digest) -> Result<Response, ApiError> {
     let conduct = api.conduct().map_err(|_| reject_root(api, &RootRefusal::STANDBY_TOO_SOON))?;

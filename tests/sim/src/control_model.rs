@@ -220,8 +220,8 @@ impl ControlModel {
     }
 
     /// Returns the sequence number of a target's newest logged plan, and whether no further plan is required.
-    /// None is required if the target is stopped, or if that plan was decided after the target was last
-    /// resumed.
+    /// No further plan is required if the target is stopped, or if that plan was decided after the target was
+    /// last resumed.
     #[must_use]
     pub fn newest_plan(&self, target: &TargetId) -> (u64, bool) {
         self.targets.get(target).map_or((0, false), |book| {

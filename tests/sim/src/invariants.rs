@@ -257,8 +257,8 @@ impl Invariants {
     }
 
     /// Returns the sequence number of a target's latest logged plan, and whether no further plan is required.
-    /// None is required if the target is stopped, or if that plan was decided after the target was last
-    /// resumed.
+    /// No further plan is required if the target is stopped, or if that plan was decided after the target was
+    /// last resumed.
     #[must_use]
     pub fn newest_plan(&self, target: &TargetId) -> (u64, bool) {
         self.orders.newest_plan(target)

@@ -26,8 +26,8 @@ pub enum Delay {
         /// The maximum extra delay in milliseconds.
         jitter_ms: u64,
     },
-    /// A geometrically distributed delay in multiples of `step_ms`. Each multiple is half as likely as the
-    /// previous one.
+    /// A geometrically distributed number of steps of `step_ms`, plus up to one step of jitter. Each
+    /// additional step is half as likely as the previous one.
     Halving {
         /// The length of one step in milliseconds.
         step_ms: u64,

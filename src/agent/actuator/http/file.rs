@@ -286,7 +286,7 @@ impl HttpFileText {
                 requests.into_target_spec(checking, &names, &state, read)?
             }
             (_, _, _) => {
-                let message = "the file is incomplete: to control a target, it needs [read], [state] and the \
+                let message = "the file has the wrong tables: to control a target, it needs [read], [state] and the \
                      requests that set the state; to send notifications, it needs only [tell]";
                 return Err(ConfigError::of_file(source.file, message));
             }

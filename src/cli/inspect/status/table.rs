@@ -20,8 +20,8 @@ use quorate_knowledge::conduct::ThreatLevel;
 use quorate_replica::finding_details;
 use quorate_types::{Digest, Millis, UnixMillis, Utc};
 
-/// How long before a certificate or key expires the status starts to warn about it. This leaves enough time
-/// to get a new one.
+/// How long before a TLS certificate, a token or the root expires the status starts to warn about it. This
+/// leaves enough time to get a new one.
 const EXPIRY_WARNING_PERIOD: Millis = Millis::from_secs(21 * 86_400);
 
 /// Displays the status of all replicas as a table.
@@ -359,7 +359,7 @@ fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
         writeln!(f, "{stopped}{}", format_replica_subset_suffix(replicas, lines))?;
     }
     if let more @ 1.. = unknown.len().saturating_sub(MAX_LISTED) {
-        writeln!(f, "{more} more lines about sources that may have stopped sending; `-o jsonl` lists them")?;
+        writeln!(f, "{more} more lines about sources whose data may be missing; `-o jsonl` lists them")?;
     }
     Ok(())
 }

@@ -18,8 +18,8 @@ const MAX_MESSAGE: usize = 200;
 const REQUEST_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(10), body_bytes: 1024 * 1024 };
 
-/// Asks every replica to stop waiting for a relay that is permanently gone. Fails if any replica rejects the
-/// request, or if no replica was waiting for that relay.
+/// Asks every replica to stop waiting for a relay that is permanently gone. Fails if any replica is
+/// unreachable or rejects the request, or if no replica was waiting for that relay.
 pub(super) async fn run(
     relay: &str,
     replicas: &[RelayDestination],

@@ -44,8 +44,8 @@ impl EncodedStateHeader {
     }
 }
 
-/// Serializes the state. Data that is derived from the genesis and the root is replaced by a digest of that
-/// data.
+/// Serializes the state. Data that is derived from the genesis and the root is omitted. The header holds
+/// digests of the initial genesis and of the committee's keys instead.
 impl BorshSerialize for ReplicatedState {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         EncodedStateHeader::new(self.initial_genesis_digest, self.genesis.rules, &self.committee)
@@ -105,17 +105,12 @@ impl ReplicatedState {
         let size = committee.size();
         let conduct =
             if genesis.rules.tracks_conduct() { decode_value(bytes)? } else { ConductState::new(size) };
+        let has_all_histories = histories.len() == genesis.indicators().count();
         let checks = [
             (agreed.matches_size(size), "its replica clock readings do not match the committee size"),
             (windows.is_valid_for(size), "the reports in its open windows do not match the committee size"),
-            (
-                histories.len() == genesis.indicators().count(),
-                "it does not have exactly one history for each value that its policies read",
-            ),
-            (
-                histories.iter().all(IndicatorHistory::is_within_limits),
-                "a policy's value history is too long",
-            ),
+            (has_all_histories, "its value histories do not match its policies"),
+            (histories.iter().all(IndicatorHistory::is_within_limits), "a value history is too long"),
             (sliding_counts.is_consistent_with(&genesis), "its event counts do not match its policies"),
             (operations.is_consistent_with(&genesis, operators), "its operator state is inconsistent"),
             (conduct.matches_size(size), "its conduct state does not match the committee"),

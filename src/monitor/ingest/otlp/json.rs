@@ -27,7 +27,7 @@ const BYTE_ORDER_MARK: &[u8] = &[0xef, 0xbb, 0xbf];
 
 /// The maximum number of JSON objects and lists in a body, enough for 10,000 points with 20 attributes each.
 /// The limit bounds memory use, because an object or list can be as short as two bytes of JSON yet need about
-/// 300 bytes once parsed.
+/// 300 bytes once parsed. Lists count too, because an object may be written as a list of its fields.
 const MAX_OBJECTS: usize = 500_000;
 
 pub(super) fn parse(body: &[u8]) -> Result<ExportRequest, serde_json::Error> {

@@ -70,7 +70,7 @@ pub struct TwinsResult {
     /// The number of final states in which two processes that share a key had signed conflicting votes.
     pub with_contradictions: u64,
     /// The first invariant violation, and the sequence of network partitions that led to it. Each partition
-    /// is given as the list of processes on one side.
+    /// is given as the list of processes on its first side.
     pub violation: Option<(String, Vec<Vec<usize>>)>,
 }
 
@@ -92,7 +92,7 @@ struct TwinsState {
     /// The messages in flight: sending process, recipient and message ID.
     in_flight: VecDeque<(usize, Option<u8>, u32)>,
     /// The network partition that was chosen for each stage (a view, or in PBFT also a height), as a bit mask
-    /// of the processes on one side.
+    /// of the processes on its second side.
     script: Vec<u8>,
     /// The highest stage (a view, or in PBFT also a height) whose network partition has healed.
     healed: u64,

@@ -172,7 +172,7 @@ impl PolicyContext<'_> {
     /// Returns how long this template instance may have to wait for its turn when `changing_at_once` allows
     /// only one change at a time. The wait is caused by other instances whose plans are never applied. Each
     /// of those blocks the template until its plan can no longer be applied, once at first and again after
-    /// each operator resume.
+    /// each operator resume, which ends its backoff.
     fn max_slot_wait(&self) -> Seconds {
         let scenario = self.scenario;
         let is_stuck = |rival: &usize| {
